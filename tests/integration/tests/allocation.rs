@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use replink_frame::ReplicaId;
+use replink_frame::{Command, GenericHeader, ReplicaId};
 use replink_tests::allocations::{AllocationStats, CountingAllocator, HELD, PEAK, counted};
 use replink_tests::descriptors::with_descriptors;
 use replink_tests::frames::{EVERY_KIND, Ends, LARGE_LIMITS, LINK_KINDS, LinkKind, plain, wire};
@@ -20,7 +20,7 @@ use replink_tests::nodes::{
 };
 use replink_tests::skip::skipped;
 use replink_tests::watchdog::{TEST_TIME_MAX, with_watchdog};
-use replink_transport::codec::Received;
+use replink_transport::codec::{Admitted, OutboundLimits, Received};
 use replink_transport::config::DriverChoice;
 use replink_transport::driver::SystemDriver;
 use replink_transport::memory::BLOCK_SIZE;
@@ -437,24 +437,55 @@ fn a_larger_body_is_one_allocation_of_its_size() {
     }
 }
 
+/// Returns a function that sends a body of the given length over a link of this `kind`, and passes the
+/// received frame to the given function.
+fn carrier(kind: LinkKind) -> impl FnMut(usize, &mut dyn FnMut(Admitted<'_>)) {
+    let (sending, receiving) = Ends::new(kind).direction(true);
+    let cluster = receiving.cluster();
+    let mut inbound = Inbound::new(receiving, 2 << 20);
+    let mut outbound = Outbound::new(sending, OutboundLimits { frame_size: 2 << 20, ..LARGE_LIMITS });
+    let bodies = Bytes::from((0..251).collect::<Vec<u8>>().repeat(5000));
+    move |len, take| {
+        outbound.push(&GenericHeader::new(cluster, Command::PREPARE, len), bodies.slice(..len)).unwrap();
+        while let Some(batch) = outbound.lend() {
+            let mut written = 0;
+            for chunk in batch.iter().flat_map(|slice| slice.chunks(9000)) {
+                assert_eq!(inbound.push(chunk), chunk.len());
+                written += chunk.len();
+                if let Some(Received::Frame(admitted)) = inbound.next().unwrap() {
+                    assert!(admitted.body() == &bodies[..len]);
+                    take(admitted);
+                }
+            }
+            outbound.take_back(batch, written);
+        }
+    }
+}
+
 #[test]
 fn buffer_of_an_unclaimed_large_body_is_reused() {
-    for kind in LINK_KINDS {
-        for body_len in [16 * 1024, 100_000, 300_000, (1 << 20) - 256] {
-            let mut inbound = inbound(kind, 2 << 20);
-            let bytes = wire(&plain(body_len, 1));
-            let mut round = || {
-                for chunk in bytes.chunks(9000) {
-                    assert_eq!(inbound.push(chunk), chunk.len());
-                    if let Some(Received::Frame(admitted)) = inbound.next().unwrap() {
-                        assert_eq!(admitted.body().len(), body_len);
-                    }
-                }
-            };
+    let lens: [&[usize]; 5] = [&[16 * 1024], &[300_000], &[1 << 20], &[700_000, 200_000], &[20_000, 1 << 20]];
+    for kind in EVERY_KIND {
+        for lens in lens {
+            let mut carry = carrier(kind);
+            let mut round = || lens.iter().for_each(|&len| carry(len, &mut |_| ()));
             (0..2).for_each(|_| round());
-            let counted = counted(|| (0..20).for_each(|_| round()));
-            assert_eq!(counted, AllocationStats::default(), "{body_len}");
+            let counted = counted(|| (0..3).for_each(|_| round()));
+            assert_eq!(counted, AllocationStats::default(), "{kind:?}, {lens:?}");
         }
+    }
+}
+
+#[test]
+fn a_kept_body_does_not_retain_the_buffer_of_a_much_larger_one() {
+    for kind in EVERY_KIND {
+        let mut carry = carrier(kind);
+        let mut capacities = Vec::new();
+        for (borrowed, kept) in [(1 << 20, 100_000), (150_000, 100_000), (200_001, 100_000)] {
+            carry(borrowed, &mut |_| ());
+            carry(kept, &mut |frame| capacities.push(Vec::from(frame.into_body()).capacity()));
+        }
+        assert!(capacities.len() == 3 && capacities.iter().all(|&bytes| bytes <= 200_000), "{capacities:?}");
     }
 }
 

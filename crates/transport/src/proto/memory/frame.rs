@@ -264,10 +264,26 @@ impl BodyMemory {
         memory
     }
 
-    /// Returns whether this is an application buffer of more than twice the body's size. Keeping the body in
-    /// it would retain too much memory.
+    /// Returns whether the buffer has more than twice the body's size. Keeping the body in it would retain
+    /// too much memory.
     pub(crate) fn is_oversized(&self) -> bool {
-        self.alignment.is_some() && self.memory.len() / 2 > self.end - self.begin
+        let size = match &self.memory {
+            Storage::Heap(memory) => memory.capacity(),
+            memory @ Storage::Own(_) => memory.len(),
+        };
+        size > 2 * (self.end - self.begin)
+    }
+
+    /// Returns a `copy` of a body whose buffer [is oversized](Self::is_oversized).
+    ///
+    /// If the codec has allocated that buffer, it is freed. Otherwise it would be reused, and an application
+    /// that keeps its bodies would pay for a copy of each.
+    pub(crate) fn copy_out(&mut self, copy: impl FnOnce(&[u8]) -> Bytes) -> Bytes {
+        let body = copy(self.body());
+        if self.alignment.is_none() {
+            *self = Self::default();
+        }
+        body
     }
 
     pub(crate) fn into_shared(mut self) -> Bytes {
@@ -349,9 +365,9 @@ mod tests {
             copied: 0,
             alignment,
         };
-        for (len, expected) in [(1256, false), (2001, false), (2002, true), (2600, true)] {
+        for (len, expected) in [(1256, false), (2000, false), (2001, true), (2600, true)] {
             assert_eq!(body(len, Some(1)).is_oversized(), expected, "{len}");
-            assert!(!body(len, None).is_oversized(), "the codec's own buffers are never oversized");
+            assert_eq!(body(len, None).is_oversized(), expected, "{len}");
         }
     }
 

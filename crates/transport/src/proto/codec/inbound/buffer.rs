@@ -304,24 +304,26 @@ pub(super) struct Allocators {
     pub(super) pool: BufferPool,
 }
 
-/// The largest buffer that is kept for reuse.
-const SPARE_MAX: usize = 1024 * 1024;
+/// The largest buffer that is kept for reuse. It holds 1 MiB of data with the application's own headers.
+const SPARE_MAX: usize = *BufferPool::SIZES.end();
 
 /// The buffer of a large body that the caller did not keep, saved for the next one. It is empty while a body
-/// is being received, so it does not raise a link's peak memory.
+/// is being received, so a link never holds both.
 #[derive(Default)]
 pub(super) struct Spare(Vec<u8>);
 
 impl Spare {
-    /// Returns an initialized buffer for a body of `len` bytes. The caller must have validated `len`. The
-    /// capacity is at most twice `len`, so a body that the application keeps retains little extra memory.
+    /// Returns an initialized buffer of at least `len` bytes. The caller must have validated `len`.
+    ///
+    /// The buffer may be [far larger](BodyMemory::is_oversized). It keeps its length, so that the next large
+    /// body need not zero it again.
     pub(super) fn room_for(&mut self, len: usize, pool: &BufferPool) -> Vec<u8> {
         let mut room = mem::take(&mut self.0);
-        if !(len..=len.saturating_mul(2)).contains(&room.capacity()) {
+        if room.capacity() < len {
             let Some(pooled) = pool.reuse(len) else { return vec![0; len] };
             room = pooled;
         }
-        room.resize(len, 0);
+        room.resize(len.max(room.len()), 0);
         room
     }
 
@@ -350,7 +352,7 @@ mod tests {
         let address = kept.as_ptr();
         spare.keep(kept);
         let again = spare.room_for(90_000, &pool);
-        assert_eq!((again.as_ptr(), again.len()), (address, 90_000));
+        assert_eq!((again.as_ptr(), again.len()), (address, 100_000));
         spare.keep(again);
         assert_eq!(spare.room_for(100_001, &pool).capacity(), 100_001);
         assert_eq!(spare.0.capacity(), 0);
@@ -358,15 +360,5 @@ mod tests {
             spare.keep(vec![0; len]);
         }
         assert_eq!(spare.0.capacity(), 40_000);
-    }
-
-    #[test]
-    fn oversized_spare_buffer_is_not_reused() {
-        let pool = BufferPool::default();
-        let mut spare = Spare::default();
-        spare.keep(vec![0; SPARE_MAX]);
-        assert_eq!(spare.room_for(16 * 1024, &pool).capacity(), 16 * 1024);
-        spare.keep(vec![0; 32 * 1024]);
-        assert_eq!(spare.room_for(16 * 1024, &pool).capacity(), 32 * 1024);
     }
 }

@@ -1,8 +1,8 @@
 //! The liveness and readiness checks behind `/healthz`, `/readyz` and the systemd watchdog.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, io};
 
 use replink_transport::config::Config;
 use replink_transport::frame::ReplicaId;
@@ -14,18 +14,28 @@ use thiserror::Error;
 /// How long one loop iteration may take when `heartbeat_timeout` is 0 (disabled).
 const DEFAULT_STALL_LIMIT: Duration = Duration::from_secs(5);
 
-/// The error of [`healthy`]: a shard has stopped polling.
+/// The error of [`healthy`]: a shard has stopped polling, or the listener has failed.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
-#[error("shard {shard} has been stalled for {stalled_for:?}")]
 #[non_exhaustive]
 pub struct Unhealthy {
-    /// The index of the first stalled shard.
+    /// The index of the first stalled shard, or 0, which has the listener.
     pub shard: usize,
-    /// The time since that shard was last polled.
+    /// The time since that shard was last polled, or zero if only the listener has failed.
     pub stalled_for: Duration,
+    /// The operating system's error code, if only the listener has failed.
+    listener_error: Option<i32>,
 }
 
-/// The error of [`ready`]: the node has stopped, a shard is stalled, too few voters are reachable, or the
+impl fmt::Display for Unhealthy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.listener_error.map(io::Error::from_raw_os_error) {
+            Some(error) => write!(f, "the listener has failed: {error}; restart this replica"),
+            None => write!(f, "shard {} has been stalled for {:?}", self.shard, self.stalled_for),
+        }
+    }
+}
+
+/// The error of [`ready`]: the node has stopped or is unhealthy, too few voters are reachable, or the
 /// replica may not serve.
 #[derive(Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -37,14 +47,14 @@ pub struct NotReady {
     /// Whether a cluster with the same name and key but another history counts this replica as a member.
     pub is_contested: bool,
     is_stopped: bool,
-    stall: Option<Unhealthy>,
+    unhealthy: Option<Unhealthy>,
     not_serving: Option<NotServing>,
 }
 
 impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(stall) = self.stall {
-            return stall.fmt(f);
+        if let Some(unhealthy) = self.unhealthy {
+            return unhealthy.fmt(f);
         }
         if self.is_stopped {
             return f.write_str("the node has stopped");
@@ -56,13 +66,17 @@ impl fmt::Display for NotReady {
     }
 }
 
-/// Checks that every shard has polled within `heartbeat_timeout`, or 5 seconds if that is 0.
+/// Checks that every shard has polled within `heartbeat_timeout`, or 5 seconds if that is 0, and that the
+/// listener works.
 ///
 /// # Errors
 ///
 /// Fails if a shard is stalled, which includes a paused `Cluster`. Such a shard delivers nothing, although it
 /// keeps its links for up to `NodeOptions::busy_max`. A shard that has stopped in an orderly way is not
 /// stalled.
+///
+/// Also fails if the listener [has failed](replink_transport::node::Warning::ListenerFailed). A lack of
+/// descriptors or memory does not count, because the node recovers from that.
 pub fn healthy(handle: &Handle) -> Result<(), Unhealthy> {
     Criteria::new(&handle.config(), handle.replica()).healthy(&handle.stats())
 }
@@ -100,9 +114,15 @@ impl Criteria {
     pub(crate) fn healthy(self, stats: &NodeStats) -> Result<(), Unhealthy> {
         let timeout = self.heartbeat_timeout;
         let stall_limit = if timeout.is_zero() { DEFAULT_STALL_LIMIT } else { timeout };
-        match stats.shards.iter().enumerate().find(|(_, shard)| shard.last_turn > stall_limit) {
-            Some((index, shard)) => Err(Unhealthy { shard: index, stalled_for: shard.last_turn }),
-            None => Ok(()),
+        let stalled = stats.shards.iter().enumerate().find(|(_, shard)| shard.last_turn > stall_limit);
+        match (stalled, stats.listener_error) {
+            (Some((index, shard)), _) => {
+                Err(Unhealthy { shard: index, stalled_for: shard.last_turn, listener_error: None })
+            }
+            (None, listener_error @ Some(_)) => {
+                Err(Unhealthy { shard: 0, stalled_for: Duration::ZERO, listener_error })
+            }
+            (None, None) => Ok(()),
         }
     }
 
@@ -116,11 +136,18 @@ impl Criteria {
         let (reachable, voters) = (own + linked, own + peers.len());
         let is_contested = not_serving == Some(NotServing::Contested);
         // A stalled shard does not notice that its links have closed, so `reachable` may be too high.
-        let stall = self.healthy(stats).err();
-        if 2 * reachable > voters && not_serving.is_none() && stall.is_none() && !self.is_stopped {
+        let unhealthy = self.healthy(stats).err();
+        if 2 * reachable > voters && not_serving.is_none() && unhealthy.is_none() && !self.is_stopped {
             Ok(())
         } else {
-            Err(NotReady { reachable, voters, is_contested, is_stopped: self.is_stopped, stall, not_serving })
+            Err(NotReady {
+                reachable,
+                voters,
+                is_contested,
+                is_stopped: self.is_stopped,
+                unhealthy,
+                not_serving,
+            })
         }
     }
 }

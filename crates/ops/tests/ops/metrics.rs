@@ -132,6 +132,24 @@ fn own_condition_fails_readiness_but_not_health() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "only Linux can shut a listener down")]
+fn a_replica_whose_listener_is_dead_is_not_healthy() {
+    let cluster = Cluster::new(1);
+    let server = cluster.start(0);
+    let running = MetricsServer::bind("127.0.0.1:0").unwrap().start(&server.monitor).unwrap();
+    let page = |path| get(running.local_address(), path);
+    wait_until("the replica is healthy", || page("/healthz").starts_with("HTTP/1.1 200"));
+    cluster.destroy_listener(0);
+    for path in ["/healthz", "/readyz"] {
+        wait_until("the cause is shown", || {
+            let answer = page(path);
+            answer.starts_with("HTTP/1.1 503") && answer.contains("the listener has failed: Invalid argument")
+        });
+    }
+    assert!(page("/metrics").contains("\nreplink_healthy 0\n"));
+}
+
+#[test]
 fn successor_gets_the_port_once_the_predecessor_drops_its_server() {
     with_watchdog(|| {
         let cluster = Cluster::new(1);

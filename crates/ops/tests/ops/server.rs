@@ -2,7 +2,8 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -39,6 +40,12 @@ impl Cluster {
         let nodes = addresses.enumerate().map(node).collect::<Vec<_>>().join(", ");
         let text = format!("[cluster]\nname = 'orders'\nnodes = [{nodes}]\n[cluster.auth]\n{auth}\n");
         write_private(&self.path(name), text.as_bytes());
+    }
+
+    /// Makes every `accept` of `replica` fail, as `ss -K` does.
+    pub(crate) fn destroy_listener(&self, replica: u8) {
+        let socket = OwnedFd::from(self.listeners[usize::from(replica)].try_clone().unwrap());
+        TcpStream::from(socket).shutdown(Shutdown::Both).unwrap();
     }
 
     pub(crate) fn start(&self, replica: u8) -> Server {

@@ -46,6 +46,9 @@ pub struct NodeStats {
     pub handshakes: Vec<(Status, RejectedBy, u64)>,
     /// Failed calls of `accept`.
     pub accept_errors: u64,
+    /// The operating system's error code, while the listener [has
+    /// failed](crate::node::Warning::ListenerFailed).
+    pub listener_error: Option<i32>,
     /// Links ended by a record that failed verification ([S-3](crate::protocol#s-3)), by peer. Either the
     /// traffic was altered in transit or the peer is faulty. Peers with a count of zero are omitted.
     pub broken_records: Vec<(ReplicaId, u64)>,
@@ -407,6 +410,7 @@ pub(crate) struct Counters {
     pub(crate) closed_unread: AtomicU64,
     pub(crate) broken: AtomicU64,
     pub(crate) accept_errors: AtomicU64,
+    pub(crate) listener_error: Mutex<Option<i32>>,
     pub(crate) backpressure: AtomicU64,
     pub(crate) broken_records: CounterMap<ReplicaId>,
     pub(crate) weaker: CounterMap<ReplicaId>,
@@ -467,6 +471,7 @@ impl Counters {
             broken: self.broken.load(Ordering::Relaxed),
             handshakes: self.handshakes.triples(),
             accept_errors: self.accept_errors.load(Ordering::Relaxed),
+            listener_error: *lock(&self.listener_error),
             broken_records,
             weaker_links: self.weaker.pairs(),
             links_ended: self.downs.triples(),

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::os::driver::{Driver, Registration, Token};
 use crate::proto::socket_options::SocketOptions;
+use crate::report::warning::Warning;
 
 /// The listener's driver token. Connections use the tokens above it.
 const TOKEN: Token = Token(0);
@@ -23,6 +24,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Pause after this many per-connection errors in a row, in case the kernel repeats one forever.
 const CONNECTION_ERRORS_MAX: u32 = 64;
+
+/// A listener has failed after this many [faults](AcceptError::Fault) without a success, which takes more
+/// than a second.
+const FAULTS_MAX: u32 = 8;
 
 /// The node's listener. Call [`Listener::arm`] once per loop iteration and report each accept's result.
 pub(super) struct Listener<D: Driver> {
@@ -70,14 +75,27 @@ impl<D: Driver> Listener<D> {
         self.backoff = AcceptBackoff::default();
     }
 
-    /// Records a failed accept. Returns whether the listener pauses because of it. No error is fatal.
-    pub(super) fn handle_error(&mut self, error: &io::Error, driver: &mut D) -> bool {
+    /// Records a failed accept, and returns the warning that it deserves. The listener never stops trying.
+    pub(super) fn handle_error(&mut self, error: &io::Error, driver: &mut D) -> Option<Warning> {
         let pause = self.backoff.pause_after(error);
-        if !pause.is_zero() {
-            self.paused_until = Some(driver.now() + pause);
-            driver.accept(TOKEN, 0);
+        if pause.is_zero() {
+            return None;
         }
-        !pause.is_zero()
+        self.paused_until = Some(driver.now() + pause);
+        driver.accept(TOKEN, 0);
+        match AcceptError::of(error) {
+            AcceptError::Fault(_) => {
+                self.failure().map(|_| Warning::ListenerFailed { error: error.to_string() })
+            }
+            AcceptError::Connection | AcceptError::Shortage => {
+                Some(Warning::Accept { error: error.to_string() })
+            }
+        }
+    }
+
+    /// Returns the operating system's error code, if the listener is open and has failed for good.
+    pub(super) fn failure(&self) -> Option<i32> {
+        self.backoff.failure.filter(|_| self.socket.is_some())
     }
 
     /// Stops accepting and closes this handle to the socket. A successor process gets later connections.
@@ -94,20 +112,52 @@ impl<D: Driver> Listener<D> {
 struct AcceptBackoff {
     connection_errors: u32,
     pauses: u32,
+    faults: u32,
+    /// The code of the latest fault, from the [`FAULTS_MAX`]th on.
+    failure: Option<i32>,
 }
 
 impl AcceptBackoff {
     /// Returns how long to pause after `error`, which may be zero. Drivers never report `WouldBlock`.
     fn pause_after(&mut self, error: &io::Error) -> Duration {
-        if is_connection_error(error) {
-            self.connection_errors = self.connection_errors.saturating_add(1);
-            if !self.connection_errors.is_multiple_of(CONNECTION_ERRORS_MAX) {
-                return Duration::ZERO;
+        match AcceptError::of(error) {
+            AcceptError::Connection => {
+                self.connection_errors = self.connection_errors.saturating_add(1);
+                if !self.connection_errors.is_multiple_of(CONNECTION_ERRORS_MAX) {
+                    return Duration::ZERO;
+                }
+            }
+            AcceptError::Shortage => {}
+            AcceptError::Fault(code) => {
+                self.faults = self.faults.saturating_add(1);
+                self.failure = (self.faults >= FAULTS_MAX).then_some(code);
             }
         }
         let factor = 1u32.checked_shl(self.pauses).unwrap_or(u32::MAX);
         self.pauses = self.pauses.saturating_add(1);
         PAUSE_MIN.saturating_mul(factor).min(PAUSE_MAX)
+    }
+}
+
+/// What an error of `accept` says about the listener.
+enum AcceptError {
+    Connection,
+    /// The process or the machine lacks descriptors or memory. An error without a code counts as such,
+    /// because a restart is not known to help.
+    Shortage,
+    /// The listener itself does not work, as after `ss -K`. It has this error code.
+    Fault(i32),
+}
+
+impl AcceptError {
+    fn of(error: &io::Error) -> Self {
+        match error.raw_os_error() {
+            _ if is_connection_error(error) => Self::Connection,
+            None | Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM | libc::ENOSPC) => {
+                Self::Shortage
+            }
+            Some(code) => Self::Fault(code),
+        }
     }
 }
 
@@ -171,6 +221,20 @@ mod tests {
             assert_eq!(backoff.pause_after(&os(code)), PAUSE_MIN);
         }
         assert_eq!(AcceptBackoff::default().pause_after(&io::Error::other("?")), PAUSE_MIN);
+    }
+
+    #[test]
+    fn only_a_lasting_fault_fails_the_listener() {
+        let failure_after = |code, times| {
+            let mut backoff = AcceptBackoff::default();
+            (0..times).for_each(|_| _ = backoff.pause_after(&os(code)));
+            backoff.failure
+        };
+        assert_eq!(failure_after(libc::EINVAL, FAULTS_MAX - 1), None);
+        assert_eq!(failure_after(libc::EINVAL, FAULTS_MAX), Some(libc::EINVAL));
+        for code in [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM, libc::ECONNABORTED] {
+            assert_eq!(failure_after(code, 10_000), None, "{}", os(code));
+        }
     }
 
     #[test]

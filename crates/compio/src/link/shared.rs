@@ -119,6 +119,13 @@ impl Shared {
         self.release(&end);
         self.end.set(Some(end));
     }
+
+    /// Closes the connection without a goodbye, unless the link is gone.
+    pub(super) fn abort(&self, problem: &str) {
+        if self.with(|_, _| ()).is_some() {
+            self.end_with(io::Error::other(problem).into());
+        }
+    }
 }
 
 /// The task of a link.
@@ -160,9 +167,6 @@ impl Task {
 impl Drop for Task {
     /// Without its task, a link would look alive and never write again.
     fn drop(&mut self) {
-        if self.0.with(|_, _| ()).is_some() {
-            let problem = "the link's task has panicked, or its runtime has stopped";
-            self.0.end_with(io::Error::other(problem).into());
-        }
+        self.0.abort("the link's task has panicked, or its runtime has stopped");
     }
 }

@@ -1,6 +1,8 @@
 //! `flush`, `close`, dropping a link and `reload`. `tests/guarantees` covers what these links share with
 //! others.
 
+use std::assert_matches;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -92,16 +94,23 @@ fn a_peer_that_does_not_read_fills_the_queue_and_is_still_heard() {
 }
 
 #[test]
-fn a_close_that_the_peer_ignores_ends() {
+fn a_close_fails_if_the_peer_hangs() {
     on_each_driver(async |_| {
-        let (link, mut sender, _receiver) = pair_by_hand(&heartbeats(20, 200)).await;
-        let pinger = thread::spawn(move || {
-            while sender.ping().is_ok() {
-                thread::sleep(Duration::from_millis(5));
-            }
+        let (link, _sender, _receiver) = pair_by_hand(&heartbeats(20, 200)).await;
+        assert_matches!(link.close().await, Err(LinkEnd::Unanswered(_) | LinkEnd::Silent(_)));
+    });
+}
+
+#[test]
+fn a_link_that_a_panic_drops_says_no_goodbye() {
+    on_each_driver(async |_| {
+        let (link, mut other) = pair(PATIENT).await;
+        let crash = AssertUnwindSafe(move || {
+            let _link = link;
+            resume_unwind(Box::new("the server has a bug"));
         });
-        assert!(matches!(link.close().await, Err(LinkEnd::Unanswered(_) | LinkEnd::Silent(_))));
-        join(pinger).await;
+        catch_unwind(crash).unwrap_err();
+        assert_matches!(other.receive().await, Err(LinkEnd::Closed | LinkEnd::Io(_)));
     });
 }
 

@@ -1,6 +1,7 @@
 //! Tests of embedders that stop polling for longer than the heartbeat timeout, and of shards that are
 //! dropped.
 
+use std::assert_matches;
 use std::net::TcpStream;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -180,8 +181,8 @@ fn responsive_peer_is_not_replaced_while_the_embedder_stalls() {
     });
 }
 
-/// A panicking thread drops its shard. The node then closes its links gracefully, stops, and reports the lost
-/// shard.
+/// A panicking thread drops its shard. The node then ends its links without a goodbye, stops, and reports the
+/// lost shard.
 #[test]
 fn dropped_shard_stops_its_node() {
     with_watchdog(|| {
@@ -200,6 +201,9 @@ fn dropped_shard_stops_its_node() {
                 let left = nodes[1..].iter().all(|node| node.links() == 1);
                 left && nodes[0].count(|seen| matches!(seen, Seen::Stopped)) == 1
             });
+            for down in nodes[1..].iter().flat_map(Replica::downs) {
+                assert_matches!(down.reason, DownReason::Lost(Loss::Ended | Loss::Reset), "shard {gone}");
+            }
             assert!(handle.is_stopped());
             assert!(handle.send(ReplicaId(1), &prepare(1, 0), Bytes::new()).unwrap_err().is_gone());
             // The test holds a duplicate of the listener. Once that is closed too, the port must refuse

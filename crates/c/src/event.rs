@@ -96,6 +96,7 @@ pub struct ReplinkEvent {
     /// The peer's socket address.
     pub address: *const c_char,
     /// The number of queued frames that were not written. After a peer's fault, some may still arrive.
+    /// With the `reason` `unanswered`, the peer may also lack frames that were written.
     pub undelivered: u64,
 }
 

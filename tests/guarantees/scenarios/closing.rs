@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use futures_lite::future::zip;
+use replink_tests::timeouts::timed_out;
 use replink_transport::frame::GoodbyeReason;
 
 use crate::support::frames::{BULK, assert_same, assorted, frame, frames, number};
@@ -103,18 +105,103 @@ pub(crate) async fn a_close_while_senders_wait_sends_exactly_the_accepted_frames
     assert_eq!(inbox.end(stage).await, End::Left(SHUTDOWN));
 }
 
-/// The peer is alive, and its pings must not prolong the close.
-pub(crate) async fn a_close_that_the_peer_ignores_ends_at_the_timeout(stage: &Stage) {
-    let habits = Habits { answers_goodbye: false, ..Habits::HEALTHY };
-    let (link, _peer) = stage.link(&stage.heartbeats(50, 400), habits).await;
+/// Waits for a close that the peer keeps alive. A pause of the machine can make that peer seem hung.
+async fn expect_answer(stage: &Stage, inbox: &Inbox) {
+    match inbox.end(stage).await {
+        End::Left(SHUTDOWN) => {}
+        end => timed_out(format_args!("the close has ended with {end:?}")),
+    }
+}
+
+/// The frames are all in the sockets, so only the peer's pings show that it is still there.
+pub(crate) async fn a_close_lasts_while_a_late_peer_pings(stage: &Stage) {
+    let (link, peer) = stage.link(&stage.heartbeats(50, 400), Habits::STALLED).await;
     let inbox = Inbox::start(stage, link.receiver);
+    link.sender.send_all(Box::new(frames(8, 100).into_iter())).await.unwrap();
+    link.sender.close();
+    stage.pause(600).await;
+    link.sender.close(); // A second call must not cut the close short.
+    stage.pause(600).await;
+    peer.adopt(Habits::HEALTHY);
+    expect_answer(stage, &inbox).await;
+    assert_same(&peer.seen().frames, &frames(8, 100));
+}
+
+/// The server begins the close, or the peer does.
+pub(crate) async fn a_close_lasts_while_the_peer_takes_the_queue(stage: &Stage) {
+    let check = async |peer_begins| {
+        let long_queue = TIGHT.replace("send_queue_frames = 4", "send_queue_frames = 24");
+        let (link, peer) =
+            stage.link(&stage.heartbeats(50, 1000).and_link(&long_queue), Habits::STALLED).await;
+        let inbox = Inbox::start(stage, link.receiver);
+        let stream = Stream::stalled(stage, &link.sender, 0).await;
+        peer.adopt(Habits { work: stage.time(100), ..Habits::HEALTHY });
+        if peer_begins {
+            peer.act(Act::Leave(SHUTDOWN));
+        } else {
+            link.sender.close();
+        }
+        let accepted = stream.refused().await;
+        expect_answer(stage, &inbox).await;
+        if goodbye_at(stage, &peer).await.is_none() {
+            timed_out("the close was cut short");
+        }
+        assert_same(&peer.seen().frames, &frames(accepted, BULK));
+    };
+    zip(check(false), check(true)).await;
+}
+
+pub(crate) async fn a_close_lasts_while_the_server_takes_its_backlog(stage: &Stage) {
+    let (mut link, peer) = stage.link(&stage.heartbeats(50, 400), Habits::HEALTHY).await;
+    peer.send_all(&frames(12, 100));
+    link.sender.close();
+    for expected in frames(12, 100) {
+        match link.receiver.receive().await {
+            Ok(frame) => assert_same(&[frame], &[expected]),
+            Err(end) => timed_out(format_args!("the close has ended with {end:?}")),
+        }
+        stage.pause(100).await;
+    }
+    expect_answer(stage, &Inbox::start(stage, link.receiver)).await;
+}
+
+/// Calls `close`, and checks that the link ends as unanswered, but not before its `heartbeat_timeout` of
+/// 400 ms. A run has less time than the minute for which progress can extend a close.
+async fn expect_no_answer(stage: &Stage, inbox: &Inbox, close: impl AsyncFnOnce()) {
     inbox.assert_open();
     let began = Instant::now();
-    link.sender.close();
-    inbox.end(stage).await;
-    if began.elapsed() < stage.time(400) {
-        replink_tests::timeouts::timed_out(format_args!("the link ended after {:?}", began.elapsed()));
+    close().await;
+    let end = inbox.end(stage).await;
+    if end == End::Silent || began.elapsed() < stage.time(400) {
+        timed_out(format_args!("the link ended after {:?} with {end:?}", began.elapsed()));
     }
+    assert_eq!(end, End::Unanswered);
+}
+
+pub(crate) async fn a_close_with_a_hung_peer_ends_at_the_timeout_and_is_not_graceful(stage: &Stage) {
+    let (link, peer) = stage.link(&stage.heartbeats(50, 400), Habits::STALLED).await;
+    let inbox = Inbox::start(stage, link.receiver);
+    link.sender.send_all(Box::new(frames(8, 100).into_iter())).await.unwrap();
+    expect_no_answer(stage, &inbox, async || {
+        link.sender.close();
+        peer.adopt(Habits::HUNG);
+    })
+    .await;
+}
+
+/// The peer is alive, and its pings must not prolong the close.
+pub(crate) async fn a_close_that_the_peer_ignores_ends_at_the_timeout(stage: &Stage) {
+    let (link, _peer) = stage.link(&stage.heartbeats(50, 400), Habits::STALLED).await;
+    let inbox = Inbox::start(stage, link.receiver);
+    expect_no_answer(stage, &inbox, async || link.sender.close()).await;
+}
+
+pub(crate) async fn a_removed_peer_cannot_prolong_its_close(stage: &Stage) {
+    let settings = stage.heartbeats(50, 400);
+    let site = stage.site(&settings);
+    let (link, _peer) = site.link(&settings, Habits::STALLED).await;
+    let inbox = Inbox::start(stage, link.receiver);
+    expect_no_answer(stage, &inbox, async || site.reload(&settings.without_the_peer()).await).await;
 }
 
 /// No task receives, so a frame waits in the link.
@@ -123,6 +210,7 @@ pub(crate) async fn a_close_ends_a_waiting_send_although_the_peer_does_not_read(
     peer.send_all(&frames(2, 100));
     let stream = Stream::stalled(stage, &link.sender, 0).await;
     link.sender.close();
+    peer.adopt(Habits::HUNG);
     stream.refused().await;
     Inbox::start(stage, link.receiver).end(stage).await;
 }

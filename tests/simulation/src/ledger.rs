@@ -254,6 +254,31 @@ impl Ledger {
         Ok(())
     }
 
+    /// Checks that a link which has closed for a shutdown or a removal is reported as `Ended` only if the
+    /// `receiver` has all of its frames (D-14).
+    pub(super) fn check_complete_close(
+        &self,
+        key: Key,
+        receiver: Option<(ProcessId, ReplicaId)>,
+        reason: DownReason,
+    ) -> Result<(), Broken> {
+        let DownReason::Ended(GoodbyeReason::SHUTDOWN | GoodbyeReason::OPERATOR) = reason else {
+            return Ok(());
+        };
+        let Some(record) = self.links.get(&key).filter(|record| !record.is_weak) else { return Ok(()) };
+        // A goodbye that has crossed the sender's looks like an answer.
+        if receiver.is_some_and(|receiver| self.causes.may_have_said_goodbye(receiver)) {
+            return Ok(());
+        }
+        match self.in_flight_from(record.end) {
+            0 => Ok(()),
+            missing => Err(broken!(
+                Goodbyes,
+                "{key:?} was told of a complete close, and {missing} of its frames are missing"
+            )),
+        }
+    }
+
     /// Counts a link that ended because of a retired key. That may happen once per lane and rotation.
     fn retire(&mut self, key: Key, (peer, lane): (ReplicaId, u16)) -> Result<(), Broken> {
         let retired = self.retired.entry((key.0, peer, lane)).or_default();

@@ -569,6 +569,9 @@ impl EventChecker<'_> {
             return Ok(());
         }
         let (this, facts) = ((self.id, state.identity(self.id).replica), state.facts(end, self.since));
+        let receiver = state.given_to(end.peer()).or(state.process_at(end.peer()));
+        let receiver = receiver.map(|peer| (peer, down.peer.replica));
+        ledger.check_complete_close((self.id, down.link), receiver, down.reason)?;
         let check = |peer: Option<ProcessId>| {
             let peer = peer.map(|peer| (peer, state.identity(peer).replica));
             ledger.causes.check(this, peer, &down.reason, &facts)
@@ -625,6 +628,7 @@ fn name_of(reason: &DownReason) -> &'static str {
         DownReason::Lost(Loss::Reset) => "down: reset",
         DownReason::Lost(Loss::TimedOut) => "down: timed out",
         DownReason::Lost(Loss::Silent(_)) => "down: silent",
+        DownReason::Lost(Loss::Unanswered) => "down: unanswered",
         DownReason::Lost(Loss::Unserved) => "down: not served",
         DownReason::Lost(Loss::EndedByServer) => "down: ended by the server",
         DownReason::Lost(_) => "down: violation",

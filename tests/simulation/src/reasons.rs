@@ -77,6 +77,7 @@ impl Causes {
             DownReason::Lost(Loss::Silent(silence)) => {
                 facts.silent_for + NOTICE_DELAY_MAX >= u64::try_from(silence.as_nanos()).unwrap_or(u64::MAX)
             }
+            DownReason::Lost(Loss::Unanswered) => self.may_have_said_goodbye(this),
             DownReason::Lost(Loss::EndedByServer) => {
                 self.found_fault.iter().any(|&(judge, _)| judge == this.1)
             }
@@ -95,6 +96,12 @@ impl Causes {
         } else {
             Err(broken!(Reasons, "{reason:?} was reported, but the facts are {facts:?} and {self:?}"))
         }
+    }
+
+    /// Returns whether the process `who` had cause to begin the close of a link.
+    pub(super) fn may_have_said_goodbye(&self, who: (ProcessId, ReplicaId)) -> bool {
+        let goodbyes = [GoodbyeReason::SHUTDOWN, GoodbyeReason::KEY_RETIRED, GoodbyeReason::OPERATOR];
+        goodbyes.into_iter().any(|goodbye| self.has(goodbye, Some(who)))
     }
 
     /// Whether the process `who` had cause to send this goodbye.

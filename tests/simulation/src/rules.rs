@@ -11,7 +11,8 @@ pub enum Rule {
     Identity = 1,
     /// The frames delivered on a link are a prefix of those sent, unchanged.
     Frames = 2,
-    /// A graceful close or a renewal loses no frame.
+    /// A graceful close or a renewal loses no frame. No sender is told of a complete close unless every frame
+    /// has arrived, or its peer was closing the link too.
     Goodbyes = 3,
     /// A link's events come in a valid order, on the shard that has the link.
     Events = 4,

@@ -165,7 +165,13 @@ impl AsyncSender {
     /// Begins a graceful close ([C-3](crate::transport::protocol#c-3)). The link sends its queued frames and
     /// then a goodbye with `reason`, and accepts no more frames.
     ///
-    /// The peer's frames keep arriving until its own goodbye, for at most `heartbeat_timeout`.
+    /// One direction cannot end alone: the peer's library answers as soon as it reads the goodbye, and then
+    /// refuses new frames too. Those that it had accepted still arrive, so keep receiving until the link
+    /// ends.
+    ///
+    /// The close waits for a slow peer for up to a minute, and for a hung or a removed one for
+    /// `heartbeat_timeout` ([D-14](crate::transport::protocol#d-14)). It then ends with
+    /// [`LinkEnd::Unanswered`](crate::LinkEnd::Unanswered).
     pub fn leave(&self, reason: GoodbyeReason) {
         if let State::Live(engine) = &mut *self.0.state.borrow_mut() {
             engine.leave(reason);

@@ -1,10 +1,10 @@
 //! Deadlines must hold even if the peer never stops sending, or the stream is never pending.
 
-use std::io;
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{assert_matches, io};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, SinkExt};
@@ -18,9 +18,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{SILENT, arrived, endpoint, frame, linked, run, run_paused};
 
-/// The `heartbeat_timeout` in [`SETTINGS`], which also bounds a graceful close.
+/// The `heartbeat_timeout` in [`SETTINGS`], which also bounds a close that progress does not extend.
 const TIMEOUT: Duration = Duration::from_millis(200);
 const SETTINGS: &str = "heartbeat_interval = \"40ms\"\nheartbeat_timeout = \"200ms\"\n";
+
+/// The reason of a close that progress does not extend.
+const FOR_A_FAULT: GoodbyeReason = GoodbyeReason::PROTOCOL_VIOLATION;
 
 /// How late a deadline may be noticed on the paused clock.
 const SLACK: Duration = Duration::from_millis(10);
@@ -140,13 +143,15 @@ async fn consume_slowly<S: AsyncRead + AsyncWrite + Unpin>(
 #[test]
 fn leave_times_out_while_the_peer_keeps_sending() {
     run_paused(|| async {
-        let [mut near, far] = linked(1 << 20, SETTINGS, SILENT).await;
-        flood(far);
-        let start = Instant::now();
-        near.leave(GoodbyeReason::OPERATOR);
-        let end = consume_slowly(&mut near, TIMEOUT).await;
-        assert!(matches!(end, LinkEnd::Unanswered(TIMEOUT)), "{end:?}");
-        assert!(start.elapsed() >= TIMEOUT, "frames are delivered until the deadline");
+        for (reason, limit) in [(GoodbyeReason::OPERATOR, Duration::from_secs(60)), (FOR_A_FAULT, TIMEOUT)] {
+            let [mut near, far] = linked(1 << 20, SETTINGS, SILENT).await;
+            flood(far);
+            let start = Instant::now();
+            near.leave(reason);
+            let end = consume_slowly(&mut near, limit).await;
+            assert!(matches!(end, LinkEnd::Unanswered(TIMEOUT)), "{end:?}");
+            assert!(start.elapsed() >= limit, "frames are delivered until the deadline");
+        }
     });
 }
 
@@ -155,7 +160,7 @@ fn first_receive_after_the_deadline_gets_only_a_short_grace_period() {
     run_paused(|| async {
         let [mut near, far] = linked(1 << 20, SETTINGS, SILENT).await;
         flood(far);
-        near.leave(GoodbyeReason::OPERATOR);
+        near.leave(FOR_A_FAULT);
         sleep(2 * TIMEOUT).await;
         near.receive().await.expect("frames that arrived in time are delivered");
         let end = consume_slowly(&mut near, LINGER_TIME_MAX).await;
@@ -166,8 +171,9 @@ fn first_receive_after_the_deadline_gets_only_a_short_grace_period() {
 #[test]
 fn close_times_out_while_the_peer_keeps_sending() {
     run(|| async {
-        let [near, far] = linked(1 << 20, SETTINGS, SILENT).await;
+        let [mut near, far] = linked(1 << 20, SETTINGS, SILENT).await;
         flood(far);
+        near.leave(FOR_A_FAULT);
         let closed = timeout(GIVE_UP, near.close()).await.expect("close ignored its deadline");
         assert!(matches!(closed, Err(LinkEnd::Unanswered(_))), "{closed:?}");
     });
@@ -220,7 +226,7 @@ fn buffered_frames_are_delivered_long_after_a_failed_write() {
 
 /// C-3 allows `heartbeat_timeout` in all. The peer answers at the last moment and reads nothing.
 #[test]
-fn late_goodbye_does_not_restart_the_deadline() {
+fn close_fails_if_the_peer_says_goodbye_and_does_not_read() {
     run_paused(|| async {
         let [mut near, mut far] = linked(1024, SETTINGS, SILENT).await;
         let (header, body) = frame(0, 100_000);
@@ -231,8 +237,8 @@ fn late_goodbye_does_not_restart_the_deadline() {
             far.leave(GoodbyeReason::OPERATOR);
             far.flush().await.unwrap();
         };
-        let (end, ()) = tokio::join!(consume_slowly(&mut near, TIMEOUT), answer);
-        assert!(matches!(end, LinkEnd::Left(_)), "{end:?}");
+        let (end, ()) = tokio::join!(consume_slowly(&mut near, 2 * TIMEOUT), answer);
+        assert_matches!(end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::TimedOut);
     });
 }
 

@@ -10,7 +10,7 @@ use replink_frame::GoodbyeReason;
 use super::lane::{Entry, Lane};
 use crate::config::Config;
 use crate::proto::live::limits::ARRIVING_INTERVAL;
-use crate::proto::mesh::DownReason;
+use crate::proto::mesh::{DownReason, Loss};
 
 /// Stands in for a `heartbeat_timeout` of zero, as it does in a node's health check.
 const DEFAULT_STALL_LIMIT: Duration = Duration::from_secs(5);
@@ -36,8 +36,12 @@ pub(super) fn is_missed(lane: &Lane, config: &Config, now: Instant) -> bool {
 
 /// Returns whether one of the servers has closed a link because it is done with it.
 pub(super) fn is_deliberate(reason: DownReason) -> bool {
-    let (DownReason::Left(goodbye) | DownReason::Ended(goodbye)) = reason else { return false };
-    matches!(goodbye, GoodbyeReason::SHUTDOWN | GoodbyeReason::OPERATOR)
+    match reason {
+        DownReason::Left(goodbye) | DownReason::Ended(goodbye) => {
+            matches!(goodbye, GoodbyeReason::SHUTDOWN | GoodbyeReason::OPERATOR)
+        }
+        _ => reason == DownReason::Lost(Loss::Unanswered),
+    }
 }
 
 #[cfg(test)]

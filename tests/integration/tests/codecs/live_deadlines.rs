@@ -2,14 +2,16 @@
 //!
 //! Times are in virtual milliseconds since the handshake.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use replink_frame::GoodbyeReason;
 use replink_tests::fixtures::{acceptor_config, dialer_config, handshake};
 use replink_tests::links::{AUTH, endpoint};
+use replink_tests::nodes::prepare;
 use replink_transport::live::{Input, LinkEnd, LiveLink, Output};
-use replink_transport::{Heartbeat, Inbound, Outbound};
+use replink_transport::{Bytes, Heartbeat, Inbound, Outbound};
 
 /// When the caller of a link checks its timers.
 #[derive(Clone, Copy)]
@@ -106,7 +108,7 @@ impl Caller {
     }
 
     fn end(&mut self) -> (u128, LinkEnd) {
-        self.run_until(60_000).expect("the link is still up after a minute")
+        self.run_until(120_000).expect("the link is still up after two minutes")
     }
 
     fn receive(&mut self, bytes: &[u8]) {
@@ -179,34 +181,72 @@ fn an_unanswered_close_takes_one_timeout_or_five_seconds_without_one() {
             for mut caller in callers(interval, timeout) {
                 caller.stay_up_until(100);
                 caller.link.leave(reason, caller.now);
-                caller.stay_up_until(2000);
-                caller.receive_ping();
-                let end = caller.end();
-                assert!(matches!(end, (at, LinkEnd::Unanswered(_)) if at == expected), "{end:?}");
+                assert_matches!(caller.end(), (at, LinkEnd::Unanswered(_)) if at == expected);
             }
         }
     }
 }
 
 #[test]
-fn a_close_that_the_peer_begins_takes_one_timeout() {
+fn a_peer_that_is_heard_extends_a_close_for_up_to_a_minute() {
+    for (last_ping, expected) in [(2000, 5000), (60_000, 60_100)] {
+        for mut caller in callers(700, 3000) {
+            caller.stay_up_until(100);
+            caller.link.leave(GoodbyeReason::SHUTDOWN, caller.now);
+            for at in (2000..=last_ping).step_by(2000) {
+                caller.stay_up_until(at);
+                caller.receive_ping();
+                caller.link.leave(GoodbyeReason::SHUTDOWN, caller.now);
+            }
+            assert_matches!(caller.end(), (at, LinkEnd::Unanswered(_)) if at == expected);
+        }
+    }
+}
+
+#[test]
+fn nothing_extends_the_close_for_a_fault() {
+    for mut caller in callers(700, 3000) {
+        caller.link.leave(GoodbyeReason::PROTOCOL_VIOLATION, caller.now);
+        caller.link.leave(GoodbyeReason::SHUTDOWN, caller.now);
+        caller.stay_up_until(2000);
+        caller.receive_ping();
+        assert_eq!(caller.end().0, 3000);
+    }
+}
+
+#[test]
+fn nothing_extends_the_shutdown_of_a_link_whose_key_is_refused() {
+    for mut caller in callers(700, 3000) {
+        let rotated = endpoint(0, "shared_secret = 'the-next-secret-which-is-as-long-as-it-must-be'");
+        let heartbeat = Heartbeat::new(Duration::from_millis(700), Duration::from_millis(3000));
+        caller.link.reload(&rotated, heartbeat, caller.now);
+        caller.link.leave(GoodbyeReason::SHUTDOWN, caller.now);
+        caller.stay_up_until(2000);
+        caller.receive_ping();
+        assert_eq!(caller.end().0, 3000);
+    }
+}
+
+#[test]
+fn a_close_that_the_peer_begins_ends_one_timeout_after_the_last_write() {
     for mut caller in callers(700, 3000) {
         caller.stay_up_until(100);
         caller.receive_goodbye();
         caller.stay_up_until(2000);
         caller.link.handle_send_progress(caller.now);
-        assert_eq!(caller.link.close_deadline(), Some(caller.start + Duration::from_millis(3100)));
-        assert_eq!(caller.end().0, 3100);
+        assert_eq!(caller.link.close_deadline(), Some(caller.start + Duration::from_millis(5000)));
+        assert_eq!(caller.end().0, 5000);
     }
 }
 
 #[test]
-fn the_peers_answer_does_not_restart_the_time_of_a_close() {
+fn the_peers_goodbye_does_not_hide_the_frames_that_a_close_has_left_unsent() {
     for mut caller in callers(700, 3000) {
+        caller.outbound.push(&prepare(0, 0), Bytes::new()).unwrap();
         caller.link.leave(GoodbyeReason::SHUTDOWN, caller.now);
         caller.stay_up_until(2000);
         caller.receive_goodbye();
-        assert_eq!(caller.end().0, 3000);
+        assert_matches!(caller.end(), (5000, LinkEnd::Io(error)) if error.kind() == ErrorKind::TimedOut);
     }
 }
 

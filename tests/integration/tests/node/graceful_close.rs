@@ -54,6 +54,36 @@ fn closing_node_still_delivers_incoming_frames() {
     });
 }
 
+/// The socket has taken the frame, so nothing but the missing answer shows the loss.
+#[test]
+fn a_goodbye_that_the_peer_does_not_answer_is_reported_as_a_loss() {
+    with_watchdog(|| {
+        for (is_removed, closes) in [(false, false), (true, false), (false, true), (true, true)] {
+            let link = format!(
+                "heartbeat_interval = '0s'\nheartbeat_timeout = '{}'",
+                if closes { "1h" } else { "200ms" }
+            );
+            let (fixture, mut node) = acceptor(&link);
+            let (sender, mut receiver) = dialed(&fixture, &mut node, 5);
+            let handle = node[0].handle();
+            handle.send(ReplicaId(0), &prepare(1, 0), Bytes::new()).unwrap();
+            if is_removed {
+                let link = format!("{FAST_RECONNECT}{link}");
+                handle.reload(fixture.roster(AUTH, &link, |id| (id == 1).then_some(""))).unwrap();
+            } else {
+                handle.shutdown();
+            }
+            if closes {
+                poll_while(&mut node, || (0..2).for_each(|_| drop(receive(&mut receiver).unwrap())));
+                sender.link().shutdown();
+            }
+            poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
+            assert_eq!(node[0].downs().next().unwrap().reason, DownReason::Lost(Loss::Unanswered));
+            assert_eq!(handle.stats().links_ended, [(ReplicaId(0), "unanswered", 1)]);
+        }
+    });
+}
+
 /// A replaced link keeps its descriptor until all earlier links have ended. Without a limit, a peer that
 /// never closes its first link could exhaust the descriptors.
 #[test]

@@ -464,7 +464,7 @@ fn a_shutdown_sends_what_is_queued_and_then_says_goodbye() {
             }
             let last = receive_control(&mut receiver);
             assert_eq!(last, ControlMessage::Goodbye(GoodbyeReason::SHUTDOWN));
-            drop((receiver, sender));
+            sender.goodbye(GoodbyeReason::SHUTDOWN).unwrap();
         });
         poll_until(&mut node, "all shards have stopped", |node| {
             node[0].shards.iter().all(replink_transport::node::Shard::is_stopped)

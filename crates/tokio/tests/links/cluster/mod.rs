@@ -30,7 +30,7 @@ use replink_tokio::{
 use replink_transport::config::NodeConfig;
 use replink_transport::frame::{Command, GenericHeader};
 use replink_transport::mesh::{CommandPolicy, Role};
-use replink_transport::{Event, Node, NodeOptions};
+use replink_transport::{Event, Handle, Node, NodeOptions};
 use tokio::runtime::Builder;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
@@ -636,7 +636,7 @@ fn command_policy_applies_to_packed_requests() {
 
 /// Runs `node` as a peer that knows only `replink-requests`. It echoes requests, and counts the other frames
 /// that have a body.
-fn spawn_plain_peer(node: Node) -> Arc<AtomicUsize> {
+fn spawn_plain_peer(node: Node) -> (Handle, Arc<AtomicUsize>) {
     let (mut shard, unknown) = (into_shards(node, 1).unwrap().remove(0), Arc::new(AtomicUsize::new(0)));
     let (handle, counter) = (shard.handle(), Arc::clone(&unknown));
     let mut answers = Answers::new(
@@ -654,8 +654,9 @@ fn spawn_plain_peer(node: Node) -> Arc<AtomicUsize> {
         let send = |_, header: &_, body| handle.queue((peer, lane), header, body).map_err(Unsent::from);
         answers.answer(question, header, frame.into_body(), send).unwrap();
     };
+    let handle = shard.handle();
     tokio::spawn(async move { shard.run(on_event).await });
-    unknown
+    (handle, unknown)
 }
 
 async fn assert_requests_are_echoed(cluster: &Cluster) {
@@ -675,11 +676,32 @@ fn peer_that_announces_nothing_gets_plain_requests() {
         let (a, _a) = Cluster::<Raw>::start(config(&fixture, ""), options(&fixture, A)).await.unwrap();
         let node =
             Node::with_listener(config(&fixture, ""), NodeOptions::new(B), fixture.listener(1)).unwrap();
-        let unknown = spawn_plain_peer(node);
+        let (_, unknown) = spawn_plain_peer(node);
         a.wait_for_peer(B).await.unwrap();
         a.send(B, &"must not hold up the requests".into()).await.unwrap();
         assert_requests_are_echoed(&a).await;
         assert_eq!(unknown.load(Ordering::Relaxed), 1);
+    });
+}
+
+#[test]
+fn items_for_a_plain_peer_are_undelivered_unless_it_answers_the_goodbye() {
+    run(|| async {
+        for answers in [true, false] {
+            let fixture = ClusterFixture::new(2, "");
+            let timeout = if answers { "1h" } else { "200ms" };
+            let link = format!("{FAST_RECONNECT}heartbeat_interval = '0s'\nheartbeat_timeout = '{timeout}'");
+            let config = fixture.config(AUTH, &link);
+            let (a, _a) = Cluster::<Raw>::start(config.clone(), options(&fixture, A)).await.unwrap();
+            let node = Node::with_listener(config, NodeOptions::new(B), fixture.listener(1)).unwrap();
+            let (peer, _) = spawn_plain_peer(node);
+            a.wait_for_peer(B).await.unwrap();
+            a.request(B, &"first".into()).await.unwrap();
+            let _pause = (!answers).then(|| peer.pause(A, 0));
+            a.send(B, &"last".into()).await.unwrap();
+            a.shutdown(LONG).await;
+            assert_eq!(a.undelivered().is_empty(), answers, "{:?}", a.undelivered());
+        }
     });
 }
 
@@ -799,7 +821,7 @@ mod hand_off {
             let (handed, node) =
                 tokio::join!(old.hand_over(ours, LONG), tokio::task::spawn_blocking(take_over));
             assert_eq!(handed.unwrap().links, 1);
-            let unknown = spawn_plain_peer(node.unwrap().unwrap());
+            let (_, unknown) = spawn_plain_peer(node.unwrap().unwrap());
             assert_requests_are_echoed(&a).await;
             assert_eq!(unknown.load(Ordering::Relaxed), 0);
         });

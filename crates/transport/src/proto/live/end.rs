@@ -14,6 +14,9 @@ use crate::proto::codec::InboundError;
 pub enum LinkEnd {
     /// The peer said goodbye, after all of its frames (protocol section 4). Some reasons blame this end; see
     /// [`LinkEnd::is_graceful`].
+    ///
+    /// If the goodbye answers this end's, the peer has taken every frame. A peer that has begun the close,
+    /// even at the same time as this end, confirms nothing. It learns itself whether it has missed frames.
     #[error("peer left: {0}")]
     Left(GoodbyeReason),
     /// The peer closed the connection without a goodbye, so the link counts as lost (protocol section 4).
@@ -26,8 +29,8 @@ pub enum LinkEnd {
     /// The peer violated the protocol, or sent a late reject.
     #[error(transparent)]
     Violation(#[from] InboundError),
-    /// The connection failed. That includes a close for a new key that has left frames unsent, and a renewal
-    /// whose older link has failed ([R-3](crate::protocol#r-3)).
+    /// The connection failed. That includes a close that has left frames unsent, if this end has begun it or
+    /// it is for a new key, and a renewal whose older link has failed ([R-3](crate::protocol#r-3)).
     #[error("connection failed: {0}")]
     Io(#[from] io::Error),
     /// The peer was pinged, but stayed silent for `heartbeat_timeout`.
@@ -38,9 +41,13 @@ pub enum LinkEnd {
         .0.as_secs_f64()
     )]
     Silent(Duration),
-    /// This end began to close, and the peer's goodbye did not arrive in time: within `heartbeat_timeout`,
-    /// unless [D-14](crate::protocol#d-14) allows more.
-    #[error("peer did not answer our goodbye within {0:?}")]
+    /// This end began to close, and the peer's goodbye did not arrive in time, so frames may be lost in both
+    /// directions. The close has made no progress for this long, which is `heartbeat_timeout`, or has reached
+    /// a limit of [D-14](crate::protocol#d-14).
+    #[error(
+        "peer did not answer our goodbye, so frames may be lost: it was silent for {0:?}, or the close has \
+         reached its time limit"
+    )]
     Unanswered(Duration),
     /// An earlier call already returned the reason.
     #[error("the link has already ended")]

@@ -16,18 +16,20 @@ fn members(replica: &Replica) -> usize {
     replica.handle().config().nodes.len()
 }
 
+/// Otherwise two of the three that remain and three of the five would both be a majority.
 #[test]
-fn one_reload_removes_at_most_half_of_the_voters() {
-    let fixture = ClusterFixture::new(4, "");
-    let node = Replica::start(&fixture, first(&fixture, 4, AUTH), NodeOptions::new(ReplicaId(0)), 1);
-    let demoted = fixture.roster(AUTH, "", |id| Some(if id == 0 { "" } else { "role = 'standby'" }));
-    for config in [first(&fixture, 1, AUTH), demoted] {
+fn one_reload_removes_at_most_one_voter() {
+    let fixture = ClusterFixture::new(5, "");
+    let node = Replica::start(&fixture, first(&fixture, 5, AUTH), NodeOptions::new(ReplicaId(0)), 1);
+    let demoted = fixture.roster(AUTH, "", |id| Some(if id < 3 { "" } else { "role = 'standby'" }));
+    for config in [first(&fixture, 3, AUTH), demoted] {
         let error = node.handle().reload(config).unwrap_err();
         assert!(matches!(error, ReloadError::Unsafe(_)), "{error}");
-        assert!(error.to_string().contains("3 of the 4 voters"), "{error}");
+        assert!(error.to_string().contains("2 of the 5 voters"), "{error}");
     }
-    node.handle().reload(first(&fixture, 2, AUTH)).unwrap();
-    node.handle().reload(first(&fixture, 1, AUTH)).unwrap();
+    for count in [4, 3, 2, 1] {
+        node.handle().reload(first(&fixture, count, AUTH)).unwrap();
+    }
 }
 
 #[test]

@@ -177,8 +177,12 @@ fn pods_scale_up_and_down_without_a_restart() {
         assert!(key_ids(operator, 5).is_disjoint(&before));
         assert!((0..5).all(|replica| ended(operator, replica) == 0.0), "a link ended");
 
+        let round = script_after("From five pods to three");
+        workstation.list_pods(operator, 4);
+        workstation.run(&round);
+        assert_eq!(workstation.read("api/replicas"), "4\n");
         workstation.list_pods(operator, 3);
-        workstation.run(&script_after("From five pods to three"));
+        workstation.run(&round.replace(" replink-3.replink:9400", "").replace(" replink-3", ""));
         assert_linked(operator, 3);
         assert_eq!(workstation.read("api/replicas"), "3\n");
     });

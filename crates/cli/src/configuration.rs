@@ -44,7 +44,7 @@ pub(crate) fn loader(own: &OwnFile) -> ConfigLoader<'_> {
     Config::loader().sources(sources()).environment_overrides().own_keys(&own.keys).default_nodes(&own.nodes)
 }
 
-/// Like [`loader`], but also loads secrets that others could guess, read or replace. `rotate`, `probe` and
+/// Like [`loader`], but also loads secrets that others could guess or read. `rotate`, `probe` and
 /// `status` need that to move a running cluster away from such a secret.
 pub(crate) fn repair_loader(own: &OwnFile) -> ConfigLoader<'_> {
     for_repair(loader(own))

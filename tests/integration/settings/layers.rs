@@ -1,15 +1,20 @@
 //! Tests of `ClusterSettings` as a field of a server's configuration, with figment and config-rs.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
 use figment::Figment;
 use figment::providers::{Env, Format, Serialized, Toml};
 use replink_tests::children::Guard;
-use replink_transport::config::{ClusterSettings, Config, Origin, SecretSource, SystemSources};
+use replink_transport::config::{
+    ClusterSettings, Config, Origin, SecretFileError, SecretSource, Sources, SystemSources,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use zeroize::Zeroizing;
 
 const SECRET: &str = "correct-horse-battery-staple-0123456789";
 
@@ -162,9 +167,6 @@ fn settings_cannot_bring_a_guessable_secret_or_drop_the_allow_list() {
 
 #[test]
 fn a_secret_from_a_file_that_all_users_can_read_is_refused() {
-    use std::fs::{self, Permissions};
-    use std::os::unix::fs::PermissionsExt;
-
     let (stored, text) = (tempfile::NamedTempFile::new().unwrap(), file("", ""));
     let build = || Config::loader().build_for_file(&from_toml(&text).cluster, stored.path());
     fs::write(&stored, &text).unwrap();
@@ -175,6 +177,45 @@ fn a_secret_from_a_file_that_all_users_can_read_is_refused() {
     // Now the secret comes from another layer.
     fs::write(&stored, text.replace(SECRET, "")).unwrap();
     build().unwrap();
+}
+
+/// Another user could also have deleted the file since the server has read it.
+#[test]
+fn settings_from_a_directory_that_all_users_can_write_to_are_refused() {
+    // `$TMPDIR` may be below a private directory, which would exempt everything.
+    let directory = tempfile::tempdir_in("/tmp").unwrap();
+    let (path, text) = (directory.path().join("server.toml"), file("enabled = false", ""));
+    let build = || Config::loader().build_for_file(&from_toml(&text).cluster, &path);
+    build().unwrap();
+    fs::set_permissions(&directory, Permissions::from_mode(0o777)).unwrap();
+    assert!(build().unwrap_err().to_string().contains("run chmod o-w"));
+    fs::write(&path, &text).unwrap();
+    assert!(build().unwrap_err().to_string().contains("run chmod o-w"));
+}
+
+#[test]
+fn settings_from_a_file_get_the_variables_for_the_protections() {
+    struct Variables;
+
+    impl Sources for Variables {
+        fn environment(&self, name: &str) -> Option<Zeroizing<Vec<u8>>> {
+            let value = match name {
+                "REPLINK_CLUSTER_AUTH_ALLOW" => "10.0.0.0/8",
+                "REPLINK_CLUSTER_LINK_LANES" => "4",
+                _ => return None,
+            };
+            Some(Zeroizing::new(value.into()))
+        }
+
+        fn secret_file(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
+            SystemSources.secret_file(path)
+        }
+    }
+
+    let (loader, settings) = (Config::loader().sources(&Variables), from_toml(&file("", "")).cluster);
+    let config = loader.build_for_file(&settings, "server.toml").unwrap();
+    assert_eq!((config.auth.allow, config.link.lanes), (vec!["10.0.0.0/8".parse().unwrap()], 1));
+    assert!(loader.build(&settings, "").unwrap().auth.allow.is_empty());
 }
 
 #[test]

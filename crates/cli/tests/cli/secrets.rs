@@ -85,7 +85,7 @@ fn the_secret_is_taken_out_of_the_environment_and_kept_for_a_reload() {
 
 /// The warning names the unexpected byte.
 #[test]
-fn trailing_whitespace_in_a_secret_raises_a_warning() {
+fn trailing_whitespace_raises_a_warning_where_it_changes_the_key() {
     let cluster = Cluster::new("", "");
     let secret = std::str::from_utf8(SECRET).unwrap();
     let warnings = |finished: Finished| {
@@ -94,7 +94,7 @@ fn trailing_whitespace_in_a_secret_raises_a_warning() {
     };
     cluster.write_secret("cluster.key", format!("{secret} \n").as_bytes());
     let found = warnings(finish(&mut check(&cluster, &["--json"])));
-    assert!(found.contains("cluster.key has a byte order mark or blanks"), "{found}");
+    assert_eq!(found, "[]", "blanks in a file are not part of its key");
     cluster.write_config("", "");
     let found = warnings(finish(check(&cluster, &["--json"]).env(VARIABLE, format!("{secret}\n"))));
     assert!(found.contains("ends with a newline (byte 0x0A)"), "{found}");

@@ -1,6 +1,7 @@
 //! Tests `replink status --config`.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use replink_tests::fixtures::{OTHER_SECRET, SECRET};
 use replink_tests::free_addresses::free_addresses;
@@ -53,6 +54,26 @@ fn the_replica_must_offer_and_accept_exactly_the_keys_of_the_file() {
     assert_code(&replica.compare("enabled = false"), 2, "the replica offers it");
     let unclosed_string = format!("shared_secret = '{}", String::from_utf8_lossy(SECRET));
     assert_code(&replica.compare(&unclosed_string), 1, "cluster.toml");
+}
+
+#[test]
+fn a_cluster_is_not_settled_while_its_file_would_stop_the_next_start() {
+    let (cluster, metrics) = (Cluster::of(free_addresses(1)), free_addresses(1)[0].to_string());
+    cluster.write_config(&format!("shared_secret = '{}'", String::from_utf8_lossy(SECRET)), "");
+    let _serve = Running::serve(&cluster.config(), 0, &["--metrics", &metrics]);
+    let status = |options: &[&str]| {
+        finish(
+            replink().args(["status", "--metrics", &metrics, "--config"]).arg(cluster.config()).args(options),
+        )
+    };
+    assert!(status(&["--expect", "settled", "--wait", "60"]).status.success());
+    fs::set_permissions(cluster.config(), fs::Permissions::from_mode(0o644)).unwrap();
+    for (options, code) in [(&["--expect", "settled"][..], 2), (&[], 0)] {
+        let finished = status(options);
+        assert_eq!(finished.status.code(), Some(code), "{}", finished.stderr);
+        assert_eq!(finished.stderr.matches("no replica can start with").count(), 1, "{}", finished.stderr);
+        assert!(finished.stderr.contains("run chmod"), "{}", finished.stderr);
+    }
 }
 
 #[test]

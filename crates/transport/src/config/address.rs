@@ -8,7 +8,7 @@ use std::vec;
 
 use thiserror::Error;
 
-use super::reader::Entry;
+use super::reader::{Entry, Reporter};
 use crate::debug::debug_as_display;
 
 pub(super) const HINT: &str =
@@ -21,6 +21,16 @@ const SCOPE_HINT: &str =
 pub(super) fn read(entry: &Entry<'_>) -> Option<Address> {
     let text = entry.string(HINT)?;
     entry.parse_string(hint(text.trim()), Address::from_text)
+}
+
+/// Reports a link-local IPv6 `address` without an interface index, which can be neither dialed nor bound.
+pub(super) fn check_scope(key: &str, address: Option<&Address>, reporter: &Reporter<'_>) {
+    if let Some(Address::Ip(SocketAddr::V6(address))) = address
+        && address.ip().is_unicast_link_local()
+        && address.scope_id() == 0
+    {
+        reporter.error(key, "is link-local, and has no interface index", SCOPE_HINT);
+    }
 }
 
 /// Returns the hint for `text`, which failed to parse as an address.

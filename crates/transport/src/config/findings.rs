@@ -2,9 +2,9 @@
 
 use std::cell::RefCell;
 
+use super::access::is_secret_volume;
 use super::reader::Reporter;
 use super::remarks::SecretRemark;
-use super::sources::is_secret_volume;
 
 /// The remarks about the secrets, each with the key of `[cluster.auth]` that it concerns.
 ///
@@ -15,8 +15,12 @@ pub(super) struct Findings(RefCell<Vec<(Option<String>, SecretRemark)>>);
 impl Findings {
     /// Adds `remarks` about `key`, or about the whole table.
     pub(super) fn add(&self, key: Option<&str>, remarks: impl IntoIterator<Item = SecretRemark>) {
-        let keyed = remarks.into_iter().map(|remark| (key.map(str::to_owned), remark));
-        self.0.borrow_mut().extend(keyed);
+        let mut findings = self.0.borrow_mut();
+        for remark in remarks {
+            if !findings.iter().any(|(_, known)| concern_one_volume(known, &remark)) {
+                findings.push((key.map(str::to_owned), remark));
+            }
+        }
     }
 
     /// Reports each secret that others could guess, read or replace. A reload that brings one then fails, so
@@ -40,19 +44,23 @@ impl Findings {
     }
 }
 
+/// A volume usually holds several files, and one warning is enough.
+fn concern_one_volume(one: &SecretRemark, other: &SecretRemark) -> bool {
+    use SecretRemark::OpenDirectory;
+    matches!((one, other), (OpenDirectory { directory: one, .. }, OpenDirectory { directory: other, .. }) if one == other)
+}
+
 /// Returns whether `remark` means that others could guess, read or replace a secret.
 pub fn is_exposure(remark: &SecretRemark) -> bool {
     match remark {
-        SecretRemark::Placeholder { .. }
-        | SecretRemark::OpenConfiguration { .. }
-        | SecretRemark::OpenDirectory { .. } => true,
+        SecretRemark::Placeholder { .. } => true,
         // Access for the group takes a deliberate step, and is how Kubernetes passes a key to a pod's user.
         SecretRemark::LoosePermissions { file, mode, .. } => {
             let (others_read, others_write) = (mode & 0o004 != 0, mode & 0o002 != 0);
             others_write || others_read && !is_secret_volume(file)
         }
         SecretRemark::OddByte { .. }
-        | SecretRemark::Padded { .. }
+        | SecretRemark::OpenDirectory { .. }
         | SecretRemark::Flawed { .. }
         | SecretRemark::ForeignOwner { .. } => false,
     }

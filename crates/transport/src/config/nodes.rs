@@ -143,6 +143,22 @@ fn role(keyword: &str) -> Option<Role> {
     [Role::Voter, Role::Standby].into_iter().find(|role| role.as_str().eq_ignore_ascii_case(keyword))
 }
 
+/// Validates a roster that is being loaded or built.
+///
+/// Only this check requires an interface index. A roster in a log must keep opening without one.
+pub(super) fn check_configured(nodes: &[NodeDraft], source: RosterSource, reporter: &Reporter<'_>) {
+    let reporter = match source {
+        RosterSource::DefaultNodes if !nodes.is_empty() => {
+            reporter.outside_file("this roster comes from --node or from the server")
+        }
+        _ => *reporter,
+    };
+    check(nodes, &reporter);
+    for (index, node) in nodes.iter().enumerate() {
+        address::check_scope(&format!("nodes[{index}].address"), node.address.as_ref(), &reporter);
+    }
+}
+
 /// Validates the roster: it is not empty, ids and addresses are unique, and addresses are dialable.
 pub(super) fn check(nodes: &[NodeDraft], reporter: &Reporter<'_>) {
     if nodes.is_empty() {

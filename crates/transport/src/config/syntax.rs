@@ -72,6 +72,12 @@ pub(super) fn is_variable_name(text: &str) -> bool {
         && reads_as_name(text)
 }
 
+/// Matches one name in capitals, with nothing but punctuation around it, such as `${K8S_DB01_KEY}`.
+pub(super) fn is_one_name(text: &str) -> bool {
+    let name = text.trim_matches(|character: char| !character.is_alphanumeric());
+    consists_of_words(name, b"_.") && !name.contains(char::is_lowercase)
+}
+
 /// Matches the tags of Go templates, Jinja, ERB and BOSH, and a whole value such as `<your secret>`.
 pub(super) fn has_template_tag(text: &str) -> bool {
     let whole = between(text, "<", ">").or_else(|| between(text, "{", "}"));
@@ -83,7 +89,7 @@ pub(super) fn has_template_tag(text: &str) -> bool {
 
 /// Matches a URL, and the reference or ciphertext syntax of common secret stores.
 pub(super) fn is_store_reference(text: &str) -> bool {
-    const PREFIXES: [&str; 16] = [
+    const PREFIXES: [&str; 15] = [
         "vault:",
         "arn:",
         "ssm:",
@@ -96,7 +102,6 @@ pub(super) fn is_store_reference(text: &str) -> bool {
         "secretsmanager:",
         "ENC[",
         "ENC(",
-        "$ANSIBLE_VAULT",
         "!vault",
         "!secret",
         "@Microsoft.KeyVault(",

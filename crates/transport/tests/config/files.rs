@@ -9,7 +9,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::Duration;
 
-use crate::support::{SECRET, text, warnings};
+use crate::support::{MAKE_PRIVATE, SECRET, text, warnings};
 use replink_transport::config::{Config, Outline, open_file};
 
 /// Turns a blocking read into a test failure.
@@ -111,16 +111,15 @@ fn an_inline_secret_is_refused_in_a_file_that_other_users_can_access() {
     for auth in [&format!("shared_secret = \"{SECRET}\""), &both] {
         let (_folder, toml, _) = folder(auth);
         let file = toml.display();
-        let problem = |access| format!("{file} holds a secret and is {access}; run chmod g-w,o= {file}");
-        for (mode, access) in [
-            (0o644, "readable by all users (mode 0644)"),
-            (0o666, "readable and writable by all users (mode 0666)"),
-        ] {
-            set_mode(&toml, mode);
-            assert!(load(&toml).ends_with(&problem(access)), "{}", load(&toml));
-        }
+        set_mode(&toml, 0o644);
+        let expected =
+            format!("{file} holds a secret and is readable by all users (mode 0644); {MAKE_PRIVATE} {file}");
+        assert!(load(&toml).ends_with(&expected), "{}", load(&toml));
         set_mode(&toml, 0o660);
-        assert_eq!(load_warnings(&toml), [problem("writable by its group (mode 0660)")]);
+        let expected = format!(
+            "{file} holds a secret and is writable by its group (mode 0660); run chmod g-w,o= {file}"
+        );
+        assert_eq!(load_warnings(&toml), [expected]);
         for mode in [0o400, 0o440, 0o600, 0o640] {
             set_mode(&toml, mode);
             assert_eq!(load_warnings(&toml), [""; 0]);
@@ -141,7 +140,7 @@ fn a_suggested_command_quotes_its_path() {
     fs::rename(key, &odd).unwrap();
     set_mode(&odd, 0o644);
     let error = load(&toml);
-    let (_, command) = error.split_once("; run ").unwrap();
+    let (_, command) = error.split_once(" run ").unwrap();
     assert!(Command::new("sh").args(["-c", command]).status().unwrap().success(), "{command}");
     assert_eq!(load(&toml), "");
 }
@@ -220,30 +219,12 @@ fn a_pipe_whose_writer_never_finishes_times_out() {
 }
 
 #[test]
-fn a_configuration_in_a_world_writable_directory_is_refused() {
-    let (_private, _, key) = folder("");
-    let (open, toml, _) = folder(&format!("shared_secret_file = '{}'", key.display()));
-    set_mode(open.path(), 0o777);
-    let remedy = format!("run chmod o-w {}", fs::canonicalize(open.path()).unwrap().display());
-    assert!(load(&toml).ends_with(&remedy), "{}", load(&toml));
-}
-
-#[test]
-fn a_secret_in_a_world_writable_directory_is_refused() {
-    for auth in
-        ["shared_secret_file = \"below/cluster.key\"".to_owned(), format!("shared_secret = \"{SECRET}\"")]
-    {
-        let (folder, toml, key) = folder(&auth);
-        fs::create_dir(folder.path().join("below")).unwrap();
-        fs::rename(&key, folder.path().join("below/cluster.key")).unwrap();
-        let remedy = format!("run chmod o-w {}", fs::canonicalize(folder.path()).unwrap().display());
-        for mode in [0o755, 0o775, 0o1777] {
-            set_mode(folder.path(), mode);
-            assert_eq!(load_warnings(&toml), [""; 0]);
-        }
-        for mode in [0o777, 0o702] {
-            set_mode(folder.path(), mode);
-            assert!(load(&toml).ends_with(&remedy), "{mode:o}: {}", load(&toml));
-        }
+fn a_configuration_that_all_users_can_write_is_refused_whatever_it_says() {
+    for auth in ["shared_secret_file = 'cluster.key'", "enabled = false"] {
+        let (_folder, toml, _) = folder(auth);
+        set_mode(&toml, 0o666);
+        let remedy = format!("run chmod o-w {}", toml.display());
+        assert!(load(&toml).ends_with(&remedy), "{auth}: {}", load(&toml));
+        assert!(Outline::load(&toml).unwrap_err().to_string().ends_with(&remedy));
     }
 }

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod builder;
-#[cfg(unix)]
+mod directories;
 mod files;
 mod guessable;
 mod hints;

@@ -4,14 +4,14 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::support::{FILE, Fake, FakeFile, SECRET, text, warnings};
+use crate::support::{FILE, Fake, FakeFile, MAKE_PRIVATE, SECRET, text, warnings};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 use replink_frame::{ReplicaId, Version};
 use replink_handshake::{App, Key, KeyRing, Secret, cluster_id};
 use replink_transport::config::{
     CONFIG_FILE_BYTES_MAX, Config, DriverChoice, LinkConfig, Policy, SECRET_FILE_BYTES_MAX, SECRET_VARIABLE,
-    SecretRemark, SecretSource,
+    SecretSource,
 };
 use replink_transport::mesh::Role;
 
@@ -754,7 +754,10 @@ fn an_unusable_secret_file_is_refused() {
 
     let mut fake = Fake::default();
     fake.files.insert("/etc/orders/k".into(), FakeFile::OpenToAll);
-    let expected = "5: cluster.auth.shared_secret_file: names a file that is accessible to all users (mode 0644); run chmod g-w,o= /etc/orders/k";
+    let expected = &format!(
+        "5: cluster.auth.shared_secret_file: names a file that is accessible to all users (mode 0644); \
+         {MAKE_PRIVATE} /etc/orders/k"
+    );
     assert_errors(&fake, &file, &[expected]);
     fake.files.insert("/etc/orders/k".into(), FakeFile::TooLong);
     let expected = "5: cluster.auth.shared_secret_file: names a file that has more than 65536 bytes; \
@@ -788,13 +791,11 @@ fn blanks_around_the_secret_in_a_text_file_are_not_part_of_it() -> TestResult {
     for end in ["", "\n", "\r\n"] {
         assert_keys(&load(format!("{SECRET}{end}").as_bytes())?, SECRET, &[])?;
     }
-    // K-1: the key that includes the padding, without one final newline, is accepted too.
-    for (before, after, counted) in
-        [("", "\n\n", "\n"), ("", "\r", "\r"), ("", " \r\n", " "), ("\u{FEFF}", "\r\n", ""), ("\n\t", "", "")]
-    {
+    // K-1
+    for (before, after) in [("", "\n\n"), ("", "\r"), ("", " \r\n"), ("\u{FEFF}", "\r\n"), ("\n\t", "")] {
         let config = load(format!("{before}{SECRET}{after}").as_bytes())?;
-        assert_keys(&config, SECRET, &[&format!("{before}{SECRET}{counted}")])?;
-        assert!(matches!(config.auth.secret_remarks[..], [SecretRemark::Padded { .. }]));
+        assert_keys(&config, SECRET, &[])?;
+        assert_eq!(config.auth.secret_remarks, []);
     }
     // A file that is not UTF-8 counts byte for byte.
     let raw = [b" \xFF", SECRET.as_bytes(), b" "].concat();
@@ -806,6 +807,36 @@ fn blanks_around_the_secret_in_a_text_file_are_not_part_of_it() -> TestResult {
     let inline = format!("shared_secret = \"{SECRET}\\n\"");
     let config = Fake::default().parse(&text("", &inline, "", ""))?;
     assert_keys(&config, &format!("{SECRET}\n"), &[])
+}
+
+/// K-1
+#[test]
+fn raw_bytes_keep_a_final_newline_only_if_they_would_be_too_few_without_it() -> TestResult {
+    let raw = b"\xFF\x9D\x1B\x7C\x0E\x4A\x6F\x4E\x0B\x8C\x2D\x5F\x3A\x7E\x9B\x1C\
+                \x4D\x6F\x8A\x0B\x2C\x4D\x6E\x8F\x1A\x3B\x5C\x7D\x9E\x0F\x2A\xB6";
+    for (kept, end, is_end_kept) in [(31, &b"\n"[..], true), (30, b"\r\n", true), (32, b"\n", false)] {
+        let file = [&raw[..kept], end].concat();
+        let fake = Fake::default().file("/etc/orders/k", &file);
+        let keys = fake.parse(&text("", "shared_secret_file = 'k'", "", ""))?.auth.keys.ok_or("no keys")?;
+        let secret = Secret::new(if is_end_kept { file } else { raw.to_vec() })?;
+        assert!(keys.ids().eq([Key::derive(&App::default(), &secret).id()]));
+    }
+    let too_short = Fake::default().file("/etc/orders/k", format!("{}\n", &SECRET[..31]).as_bytes());
+    assert!(too_short.parse(&text("", "shared_secret_file = 'k'", "", "")).is_err());
+    Ok(())
+}
+
+#[test]
+fn a_link_local_address_needs_an_interface_index() {
+    let file = |listen: &str, address: &str| {
+        text(&format!("listen = '{listen}'"), "", "", "").replace("10.0.0.2:7400", address)
+    };
+    let parse = |text: &str| Fake::default().variable(SECRET.as_bytes()).parse(text);
+    parse(&file("[fe80::1%2]:7400", "[fe80::2%2]:7400")).unwrap();
+    let errors = parse(&file("[fe80::1]:7400", "[fe80::2]:7400")).unwrap_err();
+    let keys: Vec<_> = errors.iter().map(|error| error.key.as_str()).collect();
+    assert_eq!(keys, ["cluster.listen", "cluster.nodes[1].address"]);
+    assert!(errors.iter().all(|error| error.cure.contains("[fe80::1%2]:7400")), "{errors}");
 }
 
 /// K-2
@@ -871,7 +902,7 @@ fn loads_from_the_file_system() -> TestResult {
         use std::os::unix::fs::PermissionsExt;
         for mode in [0o644, 0o604, 0o602] {
             std::fs::set_permissions(&key, std::fs::Permissions::from_mode(mode))?;
-            let expected = format!("(mode {mode:04o}); run chmod g-w,o= {}", key.display());
+            let expected = format!("(mode {mode:04o}); {MAKE_PRIVATE} {}", key.display());
             assert!(shown(&path).contains(&expected), "{}", shown(&path));
         }
         for mode in [0o400, 0o440, 0o600, 0o640, 0o660, 0o620] {

@@ -277,3 +277,22 @@ fn the_app_in_code_gives_the_key_of_that_app_unless_the_file_names_one() {
         config.endpoint(ReplicaId(0), None, 1).unwrap();
     }
 }
+
+#[test]
+fn an_error_in_a_roster_from_code_is_not_blamed_on_the_file() {
+    let node = |id, address: &str| {
+        let address: std::net::SocketAddr = address.parse().unwrap();
+        NodeConfig::new(ReplicaId(id), address, Role::Voter)
+    };
+    let roster = [node(0, "0.0.0.0:7400"), node(0, "[fe80::1]:7400")];
+    let loader = Config::loader().default_nodes(&roster).own_keys(["cluster.nodes"]);
+    let without_roster = format!("[cluster]\nname = 'job'\nauth.shared_secret = '{SECRET}'\n");
+    let with_own_roster = format!("{without_roster}nodes = [{{ address = 'a' }}, {{ id = 'b' }}]\n");
+    for file in [without_roster, with_own_roster] {
+        let errors = loader.parse(&file, FILE.as_ref()).unwrap_err();
+        assert_eq!(errors.iter().count(), 3, "{errors}");
+        let shown = errors.to_string();
+        assert!(!shown.contains("cluster.toml") && !shown.contains("line"), "{shown}");
+        assert!(errors.iter().all(|error| error.cure.contains("--node or from the server")), "{errors}");
+    }
+}

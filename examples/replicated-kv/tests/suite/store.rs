@@ -187,6 +187,40 @@ fn local_resumes_from_its_directory() {
     local.interrupt();
 }
 
+/// A kill in the first moments leaves directories without data.
+#[test]
+fn local_founds_its_cluster_in_the_directories_of_a_run_that_was_killed() {
+    let _slot = shared();
+    let directory = TempDir::new().unwrap();
+    fs::create_dir(directory.path().join("replica-0")).unwrap();
+    let local = Local::start(Some(directory.path()));
+    assert_eq!(local.send(0, "PUT", "/kv/key", b"value").status, 204);
+    let marker = directory.path().join("founding");
+    wait_for("the end of the founding", TIMEOUT, || (!marker.exists()).then_some(()));
+    local.interrupt();
+}
+
+#[test]
+fn local_keeps_its_files_private_whatever_the_umask() {
+    let _slot = shared();
+    let mut command = Command::new("sh");
+    command.args(["-c", "umask 0 && exec \"$0\" local", env!("CARGO_BIN_EXE_replicated-kv")]);
+    let local = Local::run(&mut command);
+    assert_eq!(local.send(0, "PUT", "/kv/key", b"value").status, 204);
+    local.interrupt();
+}
+
+#[test]
+fn a_member_warns_of_the_founding_flag() {
+    let _slot = shared();
+    let mut cluster = Cluster::start(1);
+    cluster.wait_until_voting(0);
+    assert!(!cluster.log(0).contains("--found"), "{}", cluster.log(0));
+    cluster.stop(0);
+    cluster.launch_founding(0);
+    assert!(cluster.log(0).contains("but has --found"), "{}", cluster.log(0));
+}
+
 /// Each replica is restarted with the command that `local` prints. The data must survive even when none of
 /// the original processes is left.
 #[test]

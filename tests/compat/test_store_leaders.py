@@ -1,4 +1,4 @@
-"""Three stores of both builds keep every acknowledged write while their leaders are killed."""
+"""Three stores of both builds keep every acknowledged write while their leaders are killed, and in a rolling upgrade."""
 
 import contextlib
 import http.client
@@ -66,3 +66,29 @@ class KilledLeaders(StoreTest):
 
     def test_two_released_stores_beside_one_of_todays(self) -> None:
         self.check(CURRENT, self.RELEASE, self.RELEASE)
+
+
+class RollingUpgrade(StoreTest):
+    def test_the_released_store_upgrades_replica_by_replica_under_writes(self) -> None:
+        addresses = free_addresses(6)
+        config, https = self.write_config(addresses[:3]), addresses[3:]
+
+        def start(build: Path, replica: int) -> Process:
+            return self.store(build, config, replica, https[replica], "--snapshot-entries", "10")
+
+        released = [start(self.RELEASE, replica) for replica in range(3)]
+        for replica, address in enumerate(https):
+            self.wait_until_voting(config, replica, address)
+        writer = Writer(https)
+        self.addCleanup(writer.stopped.set)
+        writer.start()
+        for replica, address in enumerate(https):
+            writer.wait_for_more()
+            self.assertEqual(released[replica].stop(), 0)
+            start(CURRENT, replica)
+            wait_for(lambda address=address: request(address, "GET", "/kv")[0] == 200, "the return")
+        writer.wait_for_more()
+        writer.stopped.set()
+        writer.join()
+        for address in https:
+            self.assertLessEqual(writer.acknowledged.items(), self.contents(address).items())

@@ -1,4 +1,4 @@
-"""Follows the changelog's steps for keys that the release accepts, and today's build refuses or reads otherwise."""
+"""Follows the changelog's steps for files that the release accepts, and today's build refuses or reads otherwise."""
 
 from pathlib import Path
 
@@ -40,8 +40,8 @@ class UpgradeSteps(support.TestCase):
             self.replicas[number] = self.start_replica(CURRENT, number)
             self.expect("linked")
 
-    def test_a_cluster_leaves_a_guessable_key_before_its_first_restart(self) -> None:
-        self.start_release(b"curl: (22) The requested URL returned error: 403\n")
+    def test_a_cluster_leaves_an_encrypted_key_file_before_its_first_restart(self) -> None:
+        self.start_release(b"\0GITCRYPT\0" + bytes.fromhex(secret("a").decode()))
         refused = run(CURRENT / "replink", "check", "--config", self.config)
         self.assertEqual(refused.returncode, 1)
         self.assertIn("replink rotate", refused.stderr)
@@ -56,5 +56,4 @@ class UpgradeSteps(support.TestCase):
     def test_a_key_file_with_a_byte_order_mark_links_throughout(self) -> None:
         self.start_release("\ufeff".encode() + secret("a") + b" \r\n")
         self.upgrade_each()
-        self.write_private("cluster.key", secret("a"))
         self.expect("settled", "--config", self.config)

@@ -1,9 +1,10 @@
 //! Tests files in a volume of mode 0777, as Nomad and Kubernetes give to a container.
 
 use std::fs::{self, Permissions};
+use std::io::Read;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use replink_tests::alone::in_own_network;
 use replink_tests::children::Guard;
@@ -100,6 +101,46 @@ fn a_volume_exempts_no_directory_outside_it() {
         let report = check(&volume.path.join("current"));
         let remedy = format!("run chmod o-w {}", volume.beside.display());
         assert!(report["errors"].to_string().contains(&remedy), "{report}");
+    });
+}
+
+/// A shell passes a long here-document in this way.
+#[test]
+fn a_file_that_has_lost_its_name_in_a_volume_loads_from_its_descriptor() {
+    in_own_network(|| {
+        let (volume, cluster) = (Volume::new(), Cluster::new("", ""));
+        cluster
+            .write_config(&format!("shared_secret_file = '{}'", cluster.path("cluster.key").display()), "");
+        let path = volume.path.join("cluster.toml");
+        fs::copy(cluster.config(), &path).unwrap();
+        let file = fs::File::open(&path).unwrap();
+        fs::remove_file(path).unwrap();
+        let checked =
+            replink().args(["check", "--config", "/dev/stdin"]).stdin(file).output_guarded().unwrap();
+        assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+    });
+}
+
+#[test]
+fn a_path_into_a_container_is_judged_by_the_directories_of_that_container() {
+    in_own_network(|| {
+        let volume = Volume::new();
+        fill(&volume.path);
+        // The container has a private directory where the host has an open one.
+        let script =
+            "mount -t tmpfs -o mode=755 none \"$2\" && cp -p \"$1\"/* \"$2\" && echo ready && exec cat";
+        let mut container = Command::new("unshare");
+        container.args(["--mount", "sh", "-c", script, "sh"]).args([&volume.path, &volume.beside]);
+        let mut container = container.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn_guarded().unwrap();
+        container.stdout.take().unwrap().read_exact(&mut [0; 6]).unwrap();
+        let inside = PathBuf::from(format!("/proc/{}/root{}", container.id(), volume.beside.display()));
+        assert_eq!(check(&inside)["valid"], true, "{}", check(&inside));
+
+        fs::set_permissions(&volume.beside, Permissions::from_mode(0o755)).unwrap();
+        create_directory(&inside.join("open"), 0o777);
+        fill(&inside.join("open"));
+        let report = check(&inside.join("open"));
+        assert!(report["errors"].to_string().contains("run chmod o-w /proc/"), "{report}");
     });
 }
 

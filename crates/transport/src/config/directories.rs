@@ -12,6 +12,9 @@
 //! Other users cannot give an entry away, so the owners show whether one of them has supplied the file. The
 //! next entry alone would not do, because they could rename a sticky sibling with their own file in it into
 //! its place.
+//!
+//! A user namespace shows all unmapped users as one. If the directory's owner is among them, so that the
+//! owners prove nothing, only the warning about the volume remains.
 
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};
@@ -70,13 +73,13 @@ impl Way {
 
     /// Returns whether the rule holds for `file`, which the same path has opened. It does not if an entry
     /// behind an open directory has changed in between.
-    ///
-    /// Without an open directory, the way need not end at the file. The kernel also reaches files that have
-    /// no path, such as a pipe in `/dev/fd`.
     pub(super) fn covers(&self, file: &Metadata) -> bool {
+        self.open.is_empty() || self.ends_at(file)
+    }
+
+    fn ends_at(&self, file: &Metadata) -> bool {
         let identity = |metadata: &Metadata| (metadata.dev(), metadata.ino());
-        self.open.is_empty()
-            || self.places.last().is_some_and(|end| identity(&end.entry.metadata) == identity(file))
+        self.places.last().is_some_and(|end| identity(&end.entry.metadata) == identity(file))
     }
 
     /// Returns an open directory in a volume. From inside a container, a volume of this replica alone looks
@@ -101,12 +104,7 @@ impl Way {
     fn follow(&mut self, path: &Path) -> Result<(), SecretFileError> {
         for component in path.components() {
             match component {
-                Component::RootDir => {
-                    let entry = PathEntry::start(Path::new("/"), "/".into())?;
-                    // Nomad makes a task's directory its root, which after `chroot` is no mount point.
-                    let is_in_volume = is_open(&entry);
-                    self.places = vec![Place { entry, is_reachable: true, is_in_volume }];
-                }
+                Component::RootDir => self.enter_root(PathEntry::start(Path::new("/"), "/".into())?),
                 Component::ParentDir => match &mut self.places[..] {
                     [only] => only.entry = only.entry.parent()?,
                     _ => drop(self.places.pop()),
@@ -116,6 +114,12 @@ impl Way {
             }
         }
         Ok(())
+    }
+
+    fn enter_root(&mut self, entry: PathEntry) {
+        // Nomad makes a task's directory its root, which after `chroot` is no mount point.
+        let is_in_volume = is_open(&entry);
+        self.places = vec![Place { entry, is_reachable: true, is_in_volume }];
     }
 
     /// Looks up `name` in the present directory.
@@ -145,11 +149,33 @@ impl Way {
             if self.links > LINKS_MAX {
                 return Err(io::Error::from_raw_os_error(libc::ELOOP).into());
             }
-            return self.follow(&entry.target()?);
+            let text = entry.target()?;
+            return match parent.held_target(&entry)? {
+                Some(held) => self.jump(&text, held),
+                None => self.follow(&text),
+            };
         }
         let is_reachable = *is_reachable && parent.metadata.mode() & OTHERS_ENTER != 0;
         let is_in_volume = *is_in_volume || is_open(&entry) && entry.is_mounted_in(parent);
         self.places.push(Place { entry, is_reachable, is_in_volume });
+        Ok(())
+    }
+
+    /// Follows a link in `/proc` to the `held` entry. The link's `text` is the path by which some process has
+    /// opened it, and the rule applies to that path too. But it may now lead elsewhere, or nowhere.
+    fn jump(&mut self, text: &Path, held: PathEntry) -> Result<(), SecretFileError> {
+        if text == Path::new("/") {
+            self.enter_root(held);
+            return Ok(());
+        }
+        match self.follow(text) {
+            Err(error) if is_dead_end(&error) => {}
+            result => result?,
+        }
+        if !self.ends_at(&held.metadata) {
+            self.check_owner(&held)?;
+            self.places = vec![Place { entry: held, is_reachable: true, is_in_volume: false }];
+        }
         Ok(())
     }
 

@@ -60,6 +60,19 @@ impl PathEntry {
         Ok(std::ffi::OsString::from_vec(target.into_bytes()).into())
     }
 
+    /// Returns what the kernel opens for the `link` in this directory, if that is in `/proc`. Such a link
+    /// leads to something that a process holds, such as its standard input or its root, whatever its text
+    /// says.
+    pub(super) fn held_target(&self, link: &Self) -> io::Result<Option<Self>> {
+        use rustix::fs::{Mode, OFlags, PROC_SUPER_MAGIC, fstatfs, openat};
+
+        let is_in_proc = fstatfs(&self.handle).is_ok_and(|system| system.f_type == PROC_SUPER_MAGIC);
+        let Some(name) = link.path.file_name().filter(|_| is_in_proc) else { return Ok(None) };
+        let handle =
+            std::fs::File::from(openat(&self.handle, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
+        Ok(Some(Self { path: link.path.clone(), metadata: handle.metadata()?, handle }))
+    }
+
     fn is_reported_as_mount(&self) -> Option<bool> {
         use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
 
@@ -78,6 +91,11 @@ impl PathEntry {
     /// Reads a symbolic link.
     pub(super) fn target(&self) -> io::Result<PathBuf> {
         self.path.read_link()
+    }
+
+    #[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "Linux needs both")]
+    pub(super) fn held_target(&self, _link: &Self) -> io::Result<Option<Self>> {
+        Ok(None)
     }
 
     #[expect(clippy::unused_self, reason = "Linux needs it")]

@@ -3,8 +3,9 @@
 use replink_frame::ReplicaId;
 use replink_requests::internals::Phase;
 use replink_sim::Random;
-use replink_sim::internals::network::{HostId, MILLISECOND, Network, ProcessId};
+use replink_sim::internals::network::{HostId, MILLISECOND, Network, ProcessId, SECOND};
 use replink_sim::internals::scheduler::Scheduler;
+use replink_transport::mesh::RETIRE_SPREAD;
 
 use super::application::Application;
 use super::ledger::{Ledger, PerReplica};
@@ -16,6 +17,9 @@ use crate::defects::Defect;
 use crate::hosts::REPLICAS;
 use crate::poll_bytes::any_options;
 use crate::rules::{Broken, broken};
+
+/// The time in which a replica renews the links whose key it has dropped, with a margin for the handshakes.
+const RENEWAL_MAX: u64 = 2 * RETIRE_SPREAD.as_secs() * SECOND;
 
 /// A step of the run.
 #[derive(Clone, Copy, Debug)]
@@ -213,10 +217,15 @@ impl Cluster {
     /// Changes the settings of `host`, and reloads them.
     pub(super) fn reload(&mut self, host: HostId, change: impl FnOnce(&mut Settings)) -> Result<(), Broken> {
         let settings = &mut self.settings[usize::from(host.0)];
+        let accepted = settings.accepts;
         change(settings);
+        let drops_key = accepted.is_some() && settings.accepts != accepted;
         self.ledger.note(format_args!("{host:?} reloads {settings:?}"));
         let (config, rate) = (self.plan.config(settings), settings.bulk_rate);
         let Some((process, mut around)) = self.process(host) else { return Ok(()) };
+        if drops_key {
+            process.may_have_retired_key_until = around.now + RENEWAL_MAX;
+        }
         process.act(&mut around, |_, cx| {
             // A node that is stopping refuses the reload.
             if cx.shell.handle.reload(config).is_ok() {

@@ -36,6 +36,8 @@ pub(super) struct Process {
     pub(super) has_closed_inbox: bool,
     /// Whether a successor has taken its place.
     pub(super) is_replaced: bool,
+    /// Until when it may have a link with a key that it has dropped.
+    pub(super) may_have_retired_key_until: u64,
     /// The phase that was last logged.
     phase: Phase,
 }
@@ -49,6 +51,7 @@ impl Process {
             is_shutting_down: false,
             has_closed_inbox: false,
             is_replaced: false,
+            may_have_retired_key_until: 0,
             phase: Phase::Running,
         }
     }
@@ -64,8 +67,10 @@ impl Process {
         if self.shell.due() <= around.now {
             self.shell.poll(around.now);
         }
-        // M-30: a renewal that completes during the export closes its lane.
-        if self.shell.has_late_link && around.ledger.life(self.shell.id).is_exporting {
+        // M-30: a renewal that completes during the export closes its lane. No link with a retired key is
+        // transferred either.
+        let may_close_link = self.shell.has_late_link || around.now < self.may_have_retired_key_until;
+        if may_close_link && around.ledger.life(self.shell.id).is_exporting {
             around.ledger.is_calm = false;
         }
         self.act(around, |_, _| Ok(()))

@@ -938,3 +938,61 @@ fn hand_off_reports_a_gap_that_is_still_queued() {
     assert!(testbed.run(100 * MILLISECOND, is_down));
     assert!(testbed.layer(0).undelivered().eq([(ReplicaId(1), 1)]));
 }
+
+/// Starts a request for a quorum from replica 0, which begins with `number`.
+fn call_for_quorum(pair: &mut Pair, number: u8) -> Token {
+    let (now, notifies) = (pair.now(), Some(pair.layer(0).group_token()));
+    let options = CallOptions { notifies, ..call_options(Class::Ordered, Mode::Single) };
+    pair.layer(0).request(ReplicaId(1), vec![number; 128 * KIB].into(), &options, now).unwrap()
+}
+
+/// Lets replica 1 take its inbox for a second. Returns each request's number, and `None` for a `Down`.
+fn take_numbers(pair: &mut Pair) -> Vec<Option<u8>> {
+    let mut taken = Vec::new();
+    pair.run(SECOND, |pair| {
+        while let Some(delivery) = pair.layer(1).take_delivery() {
+            match delivery {
+                Delivery::Request(_, _, payload) => taken.push(Some(payload[0])),
+                Delivery::Down(_) => taken.push(None),
+                Delivery::Up(_) | Delivery::Message(..) => {}
+            }
+        }
+        false
+    });
+    taken
+}
+
+/// Makes `count` requests for a quorum while replica 1 takes nothing, and then has it restart its session.
+/// Returns what it gets of those, of one request that is not for a quorum, and of a later one.
+fn requests_across_a_restart(count: u8) -> Vec<Option<u8>> {
+    let mut pair = connected(2, Options { receive_window: Some(64 * KIB as u64), ..Options::default() });
+    let calls: Vec<_> = (0..count).map(|number| call_for_quorum(&mut pair, number)).collect();
+    let single = call(&mut pair, 0, Class::Ordered, vec![u8::MAX].into());
+    pair.layer(1).try_send(ReplicaId(0), Class::Bulk, "lost with its lane".into()).unwrap();
+    pair.run(Duration::ZERO, |_| false);
+    pair.reconnect(1);
+    pair.run(100 * MILLISECOND, |_| false);
+    for call in calls {
+        let error = pair.layer(0).take_result(call).unwrap().unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::PeerDown);
+    }
+    assert!(!pair.layer(0).take_result(single).unwrap().unwrap_err().may_have_arrived());
+
+    let mut taken = take_numbers(&mut pair);
+    call_for_quorum(&mut pair, count);
+    taken.extend(take_numbers(&mut pair));
+    taken
+}
+
+/// M-64: the peer's report precedes the requests that were accepted, so it does not cover those behind them.
+#[test]
+fn requests_for_a_quorum_that_wait_at_a_restart_still_arrive() {
+    let numbers: Vec<_> = requests_across_a_restart(8).into_iter().flatten().collect();
+    assert_eq!(numbers, Vec::from_iter(0..=8));
+}
+
+#[test]
+fn requests_for_a_quorum_that_a_restart_skips_are_reported_in_their_place() {
+    let taken = requests_across_a_restart(40);
+    assert!(taken.ends_with(&[None, Some(40)]), "{taken:?}");
+}

@@ -12,6 +12,7 @@ use replink_sim::internals::network::{HostId, MILLISECOND, SECOND};
 use super::ledger::Route;
 use super::payload::{self, Content, ItemId};
 use super::plan::draw_len;
+use super::shell::Shell;
 use super::task::{Context, Task, note_error};
 use crate::defects::Defect;
 use crate::hosts::REPLICAS;
@@ -25,6 +26,12 @@ const FLOOD_MAX: usize = 10 << 20;
 
 /// The size of the requests that outrun a peer. It exceeds the backlog and what a link takes at once.
 const OUTRUN_SIZE: usize = 7 << 20;
+
+/// The most that a leader requests in order to fill the queue for a stalled peer.
+const BACKLOG_SIZE_MAX: usize = 2 << 20;
+
+/// The number of requests that then wait for that queue.
+const BACKLOG_WAITERS: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Application {
@@ -53,6 +60,11 @@ impl Application {
     /// Returns whether any task will continue without the layer.
     pub(super) fn is_delaying(&self) -> bool {
         self.tasks.iter().any(|task| task.resumes_at.is_some())
+    }
+
+    /// Returns the number of requests for a quorum that wait for their queues.
+    fn unaccepted_for_quorum(&self, shell: &mut Shell) -> usize {
+        self.tasks.iter().filter(|task| task.is_unaccepted_for_quorum(shell)).count()
     }
 
     /// Checks that nothing waits for the layer.
@@ -219,6 +231,20 @@ impl Application {
         Ok(())
     }
 
+    /// Makes requests for a quorum that takes long, until some of them wait for the queue to `to`.
+    pub(super) fn build_backlog(&mut self, to: HostId, cx: &mut Context<'_>) -> Result<(), Broken> {
+        let route = Route { from: cx.shell.host, to, class: Class::Ordered };
+        for _ in 0..BACKLOG_SIZE_MAX / cx.len_max {
+            if self.unaccepted_for_quorum(cx.shell) >= BACKLOG_WAITERS {
+                break;
+            }
+            let delay = cx.random.pick(&[0, 200, 2_000, 2_000]) * MILLISECOND;
+            self.request_for_quorum(route, cx.len_max, delay, cx)?;
+            cx.shell.after_call(cx.now);
+        }
+        Ok(())
+    }
+
     fn send(&mut self, route: Route, len: usize, cx: &mut Context<'_>) -> Result<(), Broken> {
         let (item, payload) = offer(route, None, len, cx);
         self.start(Task::send(item, ReplicaId(route.to.0), route.class, payload, cx.now), cx)
@@ -227,7 +253,7 @@ impl Application {
     fn request(&mut self, route: Route, len: usize, cx: &mut Context<'_>) -> Result<(), Broken> {
         let mode = cx.random.pick(&[Mode::Single, Mode::Single, Mode::Single, Mode::Stream, Mode::Push]);
         let (timeout, waits) = (cx.random.pick(&TIMEOUTS), !cx.random.once_in(4));
-        start_call(route, len, mode, timeout, waits, cx).map_or(Ok(()), |task| self.start(task, cx))
+        start_call(route, len, mode, timeout, waits, None, cx).map_or(Ok(()), |task| self.start(task, cx))
     }
 
     /// Makes one request of `request_all`, and leaves it behind unless it has ended after `delay`.
@@ -239,8 +265,11 @@ impl Application {
         cx: &mut Context<'_>,
     ) -> Result<(), Broken> {
         let timeout = cx.random.pick(&TIMEOUTS);
-        let Some(mut task) = start_call(route, len, Mode::Single, timeout, true, cx) else { return Ok(()) };
-        task.leave_behind_at(cx.now + delay);
+        let group = (!cx.ledger.has(Defect::QuorumUndeclared)).then(|| cx.shell.layer.group_token());
+        let Some(mut task) = start_call(route, len, Mode::Single, timeout, true, group, cx) else {
+            return Ok(());
+        };
+        task.reach_quorum_at(cx.now + delay, group, cx.shell);
         if !task.run(cx)? {
             self.tasks.push(task);
         }
@@ -279,15 +308,11 @@ fn start_call(
     mode: Mode,
     timeout: u64,
     waits: bool,
+    notifies: Option<Token>,
     cx: &mut Context<'_>,
 ) -> Option<Task> {
-    let options = CallOptions {
-        class: route.class,
-        mode,
-        timeout: Duration::from_nanos(timeout),
-        waits,
-        notifies: None,
-    };
+    let options =
+        CallOptions { class: route.class, mode, timeout: Duration::from_nanos(timeout), waits, notifies };
     let (item, payload) = offer(route, Some(mode), len, cx);
     let result = cx.shell.layer.request(ReplicaId(route.to.0), payload, &options, cx.shell.instant(cx.now));
     let token = result.inspect_err(|error| note_error(item, error, cx)).ok()?;

@@ -21,6 +21,8 @@ pub(super) struct Call {
     pub(super) is_finished: bool,
     /// Whether the layer has accepted a single reply.
     pub(super) is_answered: bool,
+    /// Whether this is a request for a quorum that has failed with its session.
+    pub(super) is_interrupted: bool,
 }
 
 impl Call {
@@ -33,6 +35,7 @@ impl Call {
             parts_read: 0,
             is_finished: false,
             is_answered: false,
+            is_interrupted: false,
         }
     }
 

@@ -32,6 +32,9 @@ pub(super) enum Fault {
     Flood,
     /// A leader leaves more requests behind than its backlog holds.
     Outrun,
+    /// Two replicas stall, until each has requests for a quorum that wait for the other. One may then hand
+    /// off in haste, which restarts its session.
+    Backlog,
     HandOff,
     Renewal,
     Rotation,
@@ -60,6 +63,8 @@ impl Fault {
         Self::Flood,
         Self::Outrun,
         Self::Outrun,
+        Self::Backlog,
+        Self::Backlog,
     ];
 
     /// The faults that must lose nothing.
@@ -145,7 +150,24 @@ impl Faults {
                 cluster.reload(host, |settings| settings.renews_links = true)?;
                 self.recoveries.push((until.min(now + 600 * MILLISECOND), Recovery::Renewal(host)));
             }
+            // Delivering a full queue takes too long on a narrow connection.
+            Fault::Backlog if plan.len_max >= 30_000 => self.build_backlogs(host, until, cluster)?,
             _ => self.inject_in_process(fault, host, until, cluster)?,
+        }
+        Ok(())
+    }
+
+    fn build_backlogs(&mut self, host: HostId, until: u64, cluster: &mut Cluster) -> Result<(), Broken> {
+        record(&cluster.network, "requests wait for a stalled peer");
+        let other = HostId((host.0 + cluster.random.pick(&[1, 2])) % REPLICAS);
+        for (from, to) in [(host, other), (other, host)] {
+            self.inject_in_process(Fault::Stall, to, until, cluster)?;
+            if let Some((process, mut around)) = cluster.process(from) {
+                process.act(&mut around, |application, cx| application.build_backlog(to, cx))?;
+            }
+        }
+        if cluster.random.once_in(2) {
+            self.inject_in_process(Fault::HastyHandOff, host, until, cluster)?;
         }
         Ok(())
     }

@@ -83,9 +83,16 @@ impl Item {
             && self.accepted.is_some_and(|tick| tick < other.offered)
     }
 
+    fn is_interrupted(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.is_interrupted)
+    }
+
     /// Returns when the layer promised to deliver the item, or else to report its loss at both ends.
     fn promised(&self) -> Option<Tick> {
-        if self.call.is_none() { self.accepted } else { self.left_behind.map(|left| left.at) }
+        if self.call.is_none() || self.is_interrupted() {
+            return self.accepted;
+        }
+        self.left_behind.map(|left| left.at)
     }
 
     /// Returns whether the receiver should have the item, and has not.
@@ -205,6 +212,12 @@ impl Ledger {
             self.count("a waiting request may be skipped");
             self.is_calm = false;
         }
+    }
+
+    /// Records that a request for a quorum has failed with its session. Its caller may reach the quorum
+    /// without this peer, so the peer must still get the request, or a `PeerDown` in its place (M-64).
+    pub(super) fn interrupt(&mut self, item: ItemId) {
+        self.call(item).is_interrupted = true;
     }
 
     /// Records that the sender got a report that `item` has not arrived and never will.
@@ -379,7 +392,7 @@ impl Ledger {
                 || next.downs[to] > 0
                 || next.undelivered.is_some_and(|undelivered| undelivered[to] > 0)
         };
-        is_reported || life.is_deaf || successors.any(is_reported_to_successor)
+        is_reported || item.is_interrupted() || life.is_deaf || successors.any(is_reported_to_successor)
     }
 
     /// Checks that every promised item from `first` on has arrived, if `is_drained` selects its route.
@@ -388,7 +401,8 @@ impl Ledger {
         first: ItemId,
         is_drained: impl Fn(Route) -> bool,
     ) -> Result<(), Broken> {
-        let is_skippable = |item: &Item| item.left_behind.is_some_and(|left| left.is_skippable);
+        let is_skippable =
+            |item: &Item| item.is_interrupted() || item.left_behind.is_some_and(|left| left.is_skippable);
         let is_lost = |item: &&Item| item.is_missing() && !is_skippable(item) && is_drained(item.route);
         match self.items[first.0 as usize..].iter().find(is_lost) {
             Some(item) => Err(broken!(Drains, "a drain had time, but this is lost: {item:?}")),

@@ -16,7 +16,8 @@
 //! A run has these phases:
 //!
 //! - **Faults:** Slow links, partitions, resets, crashes, busy shards, removals, changed frame limits, closed
-//!   inboxes, full queues, requests that outrun a peer, and pauses and shutdowns that run out of time.
+//!   inboxes, full queues, requests that outrun a peer or wait for it, and pauses and shutdowns that run out
+//!   of time.
 //! - **Calm:** Renewals, key rotations, stalls, changes of `bulk_rate`, and hand-offs that have time, also of
 //!   two replicas at once.
 //! - **Drains:** A removal, or the shutdown of one or two replicas, with items in flight.

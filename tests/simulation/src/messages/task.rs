@@ -41,8 +41,17 @@ pub(super) struct Task {
     pub(super) resumes_at: Option<u64>,
     /// When the application gives the task up.
     pub(super) cancels_at: Option<u64>,
-    /// Whether it then leaves the request behind, as a caller does that has its quorum.
-    leaves_behind: bool,
+    /// Set if it then leaves the request behind, as a caller does that has its quorum.
+    quorum: Option<Quorum>,
+}
+
+/// What a task knows about a request that is one of several for a quorum.
+#[derive(Clone, Copy, Debug)]
+struct Quorum {
+    /// The token with which the layer wakes the caller, if not the request's own.
+    group: Option<Token>,
+    /// Whether the request had to wait for its queue.
+    has_waited: bool,
 }
 
 #[derive(Debug)]
@@ -97,7 +106,7 @@ impl Task {
             waiter: Waiter::default(),
             resumes_at: Some(resumes_at),
             cancels_at: None,
-            leaves_behind: false,
+            quorum: None,
         }
     }
 
@@ -117,9 +126,19 @@ impl Task {
         Self::new(item, Work::Serve { token, step: Step::Decide }, at)
     }
 
-    /// Makes a caller leave its request behind at the time `at`.
-    pub(super) fn leave_behind_at(&mut self, at: u64) {
-        (self.cancels_at, self.leaves_behind) = (Some(at), true);
+    /// Makes a caller that has just started its request in `group` leave it behind at the time `at`.
+    pub(super) fn reach_quorum_at(&mut self, at: u64, group: Option<Token>, shell: &mut Shell) {
+        self.cancels_at = Some(at);
+        self.quorum = Some(Quorum { group, has_waited: self.is_unaccepted_call(shell) });
+    }
+
+    /// Returns whether this is a request for a quorum that still waits for its queue.
+    pub(super) fn is_unaccepted_for_quorum(&self, shell: &mut Shell) -> bool {
+        self.quorum.is_some() && self.is_unaccepted_call(shell)
+    }
+
+    fn is_unaccepted_call(&self, shell: &mut Shell) -> bool {
+        matches!(self.work, Work::Call { token, .. } if shell.layer.poll_accepted(token).is_pending())
     }
 
     pub(super) fn is_responder(&self) -> bool {
@@ -130,7 +149,8 @@ impl Task {
     pub(super) fn waits_for(&self, ready: Token) -> bool {
         let is_own =
             matches!(self.work, Work::Call { token, .. } | Work::Serve { token, .. } if token == ready);
-        self.resumes_at.is_none() && self.waiter.token().map_or(is_own, |waiter| waiter == ready)
+        let other = self.waiter.token().or(self.quorum.and_then(|quorum| quorum.group));
+        self.resumes_at.is_none() && other.map_or(is_own, |other| other == ready)
     }
 
     /// Checks that a caller is not left waiting after its time limit.
@@ -150,8 +170,12 @@ impl Task {
     pub(super) fn run(&mut self, cx: &mut Context<'_>) -> Result<bool, Broken> {
         if self.cancels_at.is_some_and(|at| at <= cx.now) {
             cx.ledger.note(format_args!("process {}: gives up {:?}", cx.shell.id.0, self.item));
-            match self.work {
-                Work::Call { token, .. } if self.leaves_behind => leave_behind(self.item, token, cx),
+            match (&self.work, self.quorum) {
+                (&Work::Call { token, .. }, Some(quorum)) => match cx.shell.layer.take_result(token) {
+                    None => leave_behind(self.item, token, cx),
+                    Some(Err(error)) => quorum.note_failure(self.item, &error, cx),
+                    Some(Ok(_)) => {}
+                },
                 _ => cx.ledger.count("operation cancelled"),
             }
             self.end(cx);
@@ -224,9 +248,27 @@ impl Task {
             Poll::Ready(Ok(progress)) => progress,
             Poll::Ready(Err(error)) => {
                 note_error(item, &error, cx);
+                if let Some(quorum) = self.quorum {
+                    quorum.note_failure(item, &error, cx);
+                }
                 Progress::Done
             }
         })
+    }
+}
+
+impl Quorum {
+    /// Tells the ledger if the request has failed with its session.
+    fn note_failure(self, item: ItemId, error: &PeerError, cx: &mut Context<'_>) {
+        if error.kind() != ErrorKind::PeerDown {
+            return;
+        }
+        cx.ledger.interrupt(item);
+        if self.has_waited && error.may_have_arrived() {
+            cx.ledger.count("a request for a quorum waits, and then fails");
+            // The layer may have left it behind itself.
+            cx.ledger.life(cx.shell.id).may_skip[usize::from(error.peer().0)] = true;
+        }
     }
 }
 
@@ -365,12 +407,9 @@ impl Step {
     }
 }
 
-/// Leaves a request behind, unless it has ended. From now on, the ledger expects it like a message.
+/// Leaves a request behind that has not ended. From now on, the ledger expects it like a message.
 fn leave_behind(item: ItemId, token: Token, cx: &mut Context<'_>) {
     let layer = &mut cx.shell.layer;
-    if layer.take_result(token).is_some() {
-        return;
-    }
     cx.ledger.count("a request is left behind");
     let mut is_skippable = false;
     if layer.poll_accepted(token).is_pending() {

@@ -139,6 +139,13 @@ impl PollBudget {
         }
     }
 
+    /// Makes the absence that has just ended earn nothing.
+    pub(super) fn forget_absence(&mut self) {
+        if let PollState::Back { absence } = &mut self.state {
+            *absence = Duration::ZERO;
+        }
+    }
+
     #[cold]
     fn catch_up(&mut self, absence: Duration, now: Instant) -> PollState {
         // Each slice runs a little over, which must not cost the poll its last one.

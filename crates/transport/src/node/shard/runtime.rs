@@ -33,6 +33,12 @@ pub fn end_absence<D: Driver>(shard: &mut Shard<D>) {
     shard.time_budget.end_absence(|| shard.driver.now());
 }
 
+/// Tells `shard` that the time before [`end_absence`] earns it nothing either, because its server has spent
+/// that time on another shard.
+pub fn forget_absence<D: Driver>(shard: &mut Shard<D>) {
+    shard.time_budget.forget_absence();
+}
+
 /// Returns whether the last poll of `shard` has reached `NodeOptions::poll_bytes`, in either direction.
 #[inline]
 pub fn has_reached_poll_bytes<D: Driver>(shard: &Shard<D>) -> bool {

@@ -69,7 +69,8 @@ macro_rules! define_group {
             /// roster](Self::drive_roster) is kept out of elections while it catches up.
             ///
             /// If the cluster exists, this waits until a leader has a majority without this node. Otherwise
-            /// it waits for a majority of the founders, and for at least `listen`. That gives members
+            /// it waits for a majority of the founders, for every linked one to have the same ids and roles
+            /// in its configuration, and for at least `listen`. That gives members
             /// outside the configuration the time to announce themselves, so pass twice the cluster's
             /// `reconnect_max` or more. It logs what it is waiting for.
             ///

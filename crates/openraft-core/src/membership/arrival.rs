@@ -1,8 +1,10 @@
 //! [`Arrival`]: what a node has found out about its own way into the cluster. All of its groups share it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use replink_tokio::Cluster;
+
+use super::founding::Founders;
 
 #[derive(Default)]
 pub(crate) struct Arrival {
@@ -11,6 +13,9 @@ pub(crate) struct Arrival {
     /// The groups whose leader has admitted this node with an empty log, and which do not drive the roster
     /// yet.
     pub(super) refilling: BTreeSet<u64>,
+    /// The list with which each group has passed its check as a founder. The cluster's own list changes when
+    /// it follows a log.
+    pub(super) founded_with: BTreeMap<u64, Founders>,
     /// Whether the roster task has seen the log that the driving group has started with.
     pub(super) has_read_driving_log: bool,
     /// Whether this process cannot be a member that has lost its disk and has joined again. Either it has
@@ -25,4 +30,11 @@ pub(crate) struct Arrival {
 pub(super) fn own_joined(cluster: &Cluster) -> u64 {
     let Some(membership) = cluster.stats().membership else { return 0 };
     membership.roster.get(cluster.replica()).map_or(0, |own| own.joined)
+}
+
+/// Returns the nodes that `cluster` links with, and this one. Until it follows a log with entries, they are
+/// those of its configuration.
+pub(super) fn listed_founders(cluster: &Cluster) -> Founders {
+    let peers = cluster.peers().into_iter().map(|peer| (peer.id, peer.role));
+    peers.chain([(cluster.replica(), cluster.role())]).collect()
 }

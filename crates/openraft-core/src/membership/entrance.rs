@@ -14,6 +14,7 @@ use super::arrival::own_joined;
 use super::empty_log::{Check, Finding, ROUND_INTERVAL};
 use super::founding::{PeerLog, Verdict};
 use super::members::membership_version;
+use super::question::Question;
 use crate::router::Router;
 use crate::service::Service;
 use crate::warnings::Topic;
@@ -92,7 +93,7 @@ async fn check(
     service: &impl Service,
     mut callers: mpsc::Receiver<ReplicaId>,
 ) -> Option<()> {
-    let mut check = Check::new(router, group, service.id()).ok()?;
+    let mut check = Check::asking(Question::MayEnter, router, group, service.id()).ok()?;
     while service.own_log().await? == PeerLog::Empty {
         let caller = callers.recv().await?;
         let reason = match check.ask_once(Some(caller), false).await {

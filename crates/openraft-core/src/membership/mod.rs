@@ -20,7 +20,7 @@ pub use admission::join_as;
 pub(crate) use arrival::Arrival;
 pub use empty_log::{Check, Discovery, EmptyLogError};
 pub(crate) use entrance::Entrance;
-pub use founding::{Founding, PeerLog, Verdict};
+pub use founding::{Disagreement, Founders, Founding, PeerLog, Verdict};
 pub(crate) use gate::{Gate, JoinGate};
 pub use local_raft::{LocalRaft, Progress, RaftState, Vote};
 pub use members::linkable;

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use replink_tokio::{Bytes, Cluster, CodecError, ReplicaId};
 use serde::{Deserialize, Serialize};
 
+use super::founding::Founders;
 use crate::wire::{Encoding, Header, Kind};
 
 /// How long a peer has for its answer. A leader first needs a round trip to a majority.
@@ -20,6 +21,8 @@ pub(crate) enum Question {
     /// May the asker take part with an empty log?
     #[default]
     MayEnter,
+    /// The same, but the asker may found the group, and understands [`Answer::Founding`].
+    MayFound,
     /// Was the asker's join the only one of its node ID? Only [`Answer::FirstJoin`] says yes.
     IsFirstJoin,
 }
@@ -28,7 +31,9 @@ pub(crate) enum Question {
 pub(crate) enum Answer {
     /// The peer has no entry from any leader.
     Empty,
-    /// The peer has such entries, but is not a leader that a majority has just confirmed.
+    /// The peer has no such entry either, and makes its first entry from these founders.
+    Founding(Founders),
+    /// The peer has entries from a leader, but is not a leader that a majority has just confirmed.
     HasLog,
     /// The peer leads, and the asker cannot have lost an entry that an election depends on.
     Admitted,
@@ -43,6 +48,11 @@ impl Question {
     /// Reads what follows the node ID. A question that is missing or unknown is the default.
     pub(crate) fn read(encoding: Encoding, mut rest: &[u8]) -> Self {
         encoding.read(&mut rest).unwrap_or_default()
+    }
+
+    /// Returns the answer of a peer that has no entry from any leader.
+    pub(super) fn answer_without_log(self, founders: impl FnOnce() -> Founders) -> Answer {
+        if self == Self::MayFound { Answer::Founding(founders()) } else { Answer::Empty }
     }
 
     /// Returns the request with which the node `id` asks this about `group`.

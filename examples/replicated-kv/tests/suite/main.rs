@@ -12,6 +12,7 @@ mod churn;
 mod client;
 mod cluster;
 mod faults;
+mod founders;
 mod history;
 mod joining;
 mod limits;

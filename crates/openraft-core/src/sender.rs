@@ -66,6 +66,10 @@ impl<Id: Value + Display> Sender<Id> {
         write: impl FnOnce(&mut SnapshotBody) -> BoxFuture<'_, io::Result<()>>,
     ) -> Result<V, CallError> {
         let target = &self.target;
+        let sent = target.router.sent_snapshots();
+        if target.follower().is_some_and(|follower| sent.has_just_installed(follower)) {
+            target.report_repeated_snapshot();
+        }
         let transfer = async {
             let request = target.encode_single(Kind::Snapshot, &(vote, meta))?;
             let mut body = target.call(request, timeout)?.push().await.map_err(CallError::Peer)?;
@@ -85,6 +89,8 @@ impl<Id: Value + Display> Sender<Id> {
         if let Err(error) = &result {
             self.time_limit.handle_error(error);
             target.report_snapshot_error(error);
+        } else if let Some(follower) = target.follower() {
+            sent.note_installed(follower);
         }
         result.map(|response| response.vote)
     }

@@ -162,6 +162,17 @@ impl<Id: Serialize + Display> Target<Id> {
         self.warn(Topic::UndecodableEntry, &message);
     }
 
+    /// Logs that the node needs a snapshot although it has just installed one.
+    pub(crate) fn report_repeated_snapshot(&self) {
+        let Self { group, id, .. } = self;
+        let message = format!(
+            "node {id} in group {group} has just installed a snapshot and needs another, because the entries after the first \
+             were purged during its transfer; if this repeats, the node cannot catch up, so raise openraft's \
+             max_in_snapshot_log_to_keep above the number of entries that are written during one transfer"
+        );
+        self.warn(Topic::RepeatedSnapshot, &message);
+    }
+
     /// Logs why a snapshot has failed, which openraft does not.
     pub(crate) fn report_snapshot_error(&self, error: &CallError) {
         let topic = match error {

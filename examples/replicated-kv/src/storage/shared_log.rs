@@ -43,6 +43,8 @@ pub(super) struct LogCache {
     /// A contiguous tail of the log: all entries not yet on disk, and some that are.
     pub(super) recent: BTreeMap<u64, Entry>,
     pub(super) recent_bytes: usize,
+    /// The size of all entries that this process has appended.
+    pub(super) appended_bytes: u64,
     /// All entries below this index are on disk.
     pub(super) written: u64,
 }

@@ -7,6 +7,7 @@
 )]
 
 mod backup;
+mod catching_up;
 mod checker_tests;
 mod churn;
 mod client;

@@ -600,12 +600,14 @@ fn a_key_rotation_fails_no_append_and_no_snapshot() {
 }
 
 #[test]
-#[allow(clippy::useless_conversion, reason = "the setting is optional in the stable release")]
 fn a_backoff_in_openrafts_configuration_replaces_the_adapters() {
     run_test(with_follower(config(2)).0, 0, async || {
         let network = network(config(2)).await;
-        let own = openraft::Config { backoff: "1s".to_owned().into(), ..raft_config() };
-        for (settings, expected) in [(raft_config(), Some(2 * LATENCY)), (own, None)] {
+        let own = openraft::Config { backoff: Some("1s".to_owned()), ..raft_config() };
+        let unset = openraft::Config { backoff: None, ..raft_config() };
+        for (settings, expected) in
+            [(raft_config(), Some(2 * LATENCY)), (unset, Some(2 * LATENCY)), (own, None)]
+        {
             Disk::default().start(node_id(0), settings, &network.group(0)).await;
             let backoff = client(network.group(0)).await.backoff();
             assert_eq!(backoff.and_then(|mut pauses| pauses.next()), expected);

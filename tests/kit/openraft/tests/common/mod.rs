@@ -5,6 +5,7 @@
 
 mod empty_log;
 mod existing_log;
+mod followers;
 mod founders;
 mod groups;
 mod hosts;

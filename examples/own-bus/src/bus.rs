@@ -166,7 +166,8 @@ impl Links {
         }
     }
 
-    /// Closes all links. A peer that hangs gets only `grace`, and not the whole `heartbeat_timeout`.
+    /// Closes all links. A slow or hung peer gets only `grace`, where the link itself would wait for up to a
+    /// minute.
     pub(crate) async fn close(&self, grace: Duration) {
         let links = self.0.take();
         for (sender, _) in links.values() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use replink_frame::{GenericHeader, HEADER_SIZE, ReplicaId, Status, Version};
+use replink_frame::{GenericHeader, GoodbyeReason, HEADER_SIZE, ReplicaId, Status, Version};
 use replink_handshake::{Authentication, Side};
 use replink_sim::internals::driver::SimSocket;
 use replink_sim::internals::hash::Hash;
@@ -382,9 +382,7 @@ impl EventChecker<'_> {
                     down.undelivered,
                     down.reason
                 ));
-                if down.reason == DownReason::Lost(Loss::Reset) && self.has(Defect::ResetIsEnd) {
-                    down.reason = DownReason::Lost(Loss::Ended);
-                }
+                down.reason = self.with_defects(down.reason, ledger);
                 self.check_reason(&down, ledger)?;
                 if let DownReason::Lost(_) = down.reason {
                     self.count_log_line(None, ledger)?; // A lost link is logged as a warning.
@@ -559,6 +557,19 @@ impl EventChecker<'_> {
             return Ok(());
         }
         ledger.duplicates.check_report(self.id, peer, addresses, is_copy, self.network.lock().now())
+    }
+
+    /// Returns the reason that a node with the run's defect would report in place of `reason`.
+    fn with_defects(&self, reason: DownReason, ledger: &Ledger) -> DownReason {
+        match reason {
+            DownReason::Lost(Loss::Reset) if self.has(Defect::ResetIsEnd) => DownReason::Lost(Loss::Ended),
+            DownReason::Lost(Loss::Unanswered)
+                if ledger.causes.stopped.contains(&self.id) && self.has(Defect::UnansweredLooksComplete) =>
+            {
+                DownReason::Ended(GoodbyeReason::SHUTDOWN)
+            }
+            _ => reason,
+        }
     }
 
     /// Checks that the reported reason for a link's end is its real cause.

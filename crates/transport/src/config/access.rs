@@ -10,7 +10,7 @@ use super::file_error::SecretFileError;
 use super::remarks::SecretRemark;
 use super::text::path_text;
 
-/// How often a file is opened if it is replaced meanwhile, as by an update of its ConfigMap.
+/// How often a file is opened if it is replaced meanwhile, as by an update of its `ConfigMap`.
 const OPENS_MAX: usize = 3;
 
 /// The mode, owner and place of a file.

@@ -31,7 +31,7 @@ const OTHERS_ENTER: u32 = 0o001;
 /// The most symbolic links that Linux follows in one path.
 const LINKS_MAX: usize = 40;
 
-/// The link through which Kubernetes reaches the files of a ConfigMap. No pod can write to that volume.
+/// The link through which Kubernetes reaches the files of a `ConfigMap`. No pod can write to that volume.
 const KUBERNETES_DATA: &str = "..data";
 
 /// A path that was followed as the kernel does, and has passed the rule.

@@ -32,8 +32,10 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// Spawns a task that watches `raft` until it stops. The metrics do not say when the leader was last
-    /// heard.
+    /// Spawns a task that watches `raft` until it stops.
+    ///
+    /// The server metrics of openraft 0.10 change with every contact of the leader, because they have
+    /// `last_leader_contact`. A task that waited for them would wake for each append, so this one polls.
     pub(crate) fn watch(raft: Raft) -> Self {
         let (sender, expired) = watch::channel(None);
         // A follower waits for the leader's lease and then for its election timeout. Neither exceeds the

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{CallError, Failure};
 use crate::router::Router;
+use crate::sent_snapshots::Transfer;
 use crate::undecodable::Follower;
 use crate::warnings::Topic;
 use crate::wire::{Encoding, Header, Kind, Refusal};
@@ -54,6 +55,11 @@ impl<Id: Serialize + Display> Target<Id> {
 
     pub(crate) fn follower(&self) -> Option<Follower> {
         Some(Follower { group: self.group, slot: self.slot.get()? })
+    }
+
+    /// Notes that a snapshot which ends at `last_index` is on its way to the node.
+    pub fn begin_transfer(&self, last_index: u64) -> Option<Transfer> {
+        Some(self.router.sent_snapshots().begin_transfer(self.follower()?, last_index))
     }
 
     /// Encodes a request that belongs to no stream.

@@ -26,6 +26,6 @@ pub use local_raft::{LocalRaft, Progress, RaftState, Vote};
 pub use members::linkable;
 pub use members::{Membership, Node, Suffrage, membership_version};
 pub use newcomers::{Members, Memberships};
-pub(crate) use question::Question;
+pub use question::{Answer, Question};
 pub use task::Overrides;
 pub use task::RosterTask;

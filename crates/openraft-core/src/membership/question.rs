@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use replink_tokio::{Bytes, Cluster, CodecError, ReplicaId};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::founding::Founders;
-use crate::wire::{Encoding, Header, Kind};
+use crate::wire::{Encoding, Header, Kind, Refusal};
 
 /// How long a peer has for its answer. A leader first needs a round trip to a majority.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub enum Question {
     /// May the asker take part with an empty log?
     #[default]
     MayEnter,
@@ -28,7 +29,7 @@ pub(crate) enum Question {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub enum Answer {
     /// The peer has no entry from any leader.
     Empty,
     /// The peer has no such entry either, and makes its first entry from these founders.
@@ -44,7 +45,26 @@ pub(crate) enum Answer {
     FirstJoin,
 }
 
+impl Answer {
+    /// Returns `None` if `reply` is a refusal, or is malformed.
+    pub fn from_reply(reply: &[u8]) -> Option<Self> {
+        Encoding::Cbor.read_reply(reply).ok()?.ok()
+    }
+}
+
 impl Question {
+    /// Reads the question in `request`, for a group that has no `Raft` yet. Such a group refuses any other
+    /// request.
+    pub fn from_request(request: &[u8]) -> Result<Self, Refusal> {
+        let header = Header::read(request).unwrap_or(Err(Refusal::Malformed))?;
+        if header.kind != Kind::EmptyLog {
+            return Err(Refusal::NoGroup);
+        }
+        let rest = &mut &request[Header::SIZE..];
+        header.encoding.read::<IgnoredAny>(rest).map_err(|_| Refusal::Malformed)?;
+        Ok(Self::read(header.encoding, rest))
+    }
+
     /// Reads what follows the node ID. A question that is missing or unknown is the default.
     pub(crate) fn read(encoding: Encoding, mut rest: &[u8]) -> Self {
         encoding.read(&mut rest).unwrap_or_default()
@@ -56,7 +76,7 @@ impl Question {
     }
 
     /// Returns the request with which the node `id` asks this about `group`.
-    pub(super) fn request(self, group: u64, id: &impl Serialize) -> Result<Bytes, CodecError> {
+    pub fn request(self, group: u64, id: &impl Serialize) -> Result<Bytes, CodecError> {
         let header = Header { encoding: Encoding::Cbor, kind: Kind::EmptyLog, group, stream: 0 };
         let mut request = header.write(Header::SIZE);
         header.encoding.write(&mut request, id)?;
@@ -76,7 +96,7 @@ pub(super) async fn ask_peers(
     let peers: BTreeSet<ReplicaId> = links.iter().map(|link| link.peer.replica).chain(also).collect();
     let ask = async |&peer: &ReplicaId| {
         let reply = cluster.request(peer, request).timeout(ANSWER_TIMEOUT).urgent().await.ok()?;
-        Encoding::Cbor.read_reply(&reply).ok()?.ok()
+        Answer::from_reply(&reply)
     };
     let answers = join_all(peers.iter().map(ask)).await;
     peers.into_iter().zip(answers).collect()

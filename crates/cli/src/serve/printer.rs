@@ -1,8 +1,8 @@
 //! Prints the events of `serve` to stdout.
 
 use std::io;
-use std::time::SystemTime;
 
+use jiff::Timestamp;
 use replink_transport::frame::ReplicaId;
 use replink_transport::internals::LOGGED_EVENT;
 use replink_transport::node::Handle;
@@ -61,7 +61,7 @@ impl Printer {
 }
 
 fn format_line(line: &Line<'_>, format: EventFormat, replica: ReplicaId) -> Text {
-    let time = humantime::format_rfc3339_micros(SystemTime::now());
+    let time = format!("{:.6}", Timestamp::now());
     match format {
         EventFormat::Json => Text::line(line.json(&time, replica)),
         EventFormat::Text => Text::line(line.text(&time, replica)),

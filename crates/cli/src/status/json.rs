@@ -2,6 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use jiff::Timestamp;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Value, json};
 
@@ -54,14 +55,15 @@ impl<I: Iterator<Item = Value> + Clone> Serialize for Array<I> {
 impl Json<'_> {
     #[expect(clippy::cast_precision_loss, reason = "milliseconds are shown as floating-point numbers")]
     fn link(&self, link: &Link) -> Value {
-        // `humantime` panics on a time before the epoch.
+        // The link's age comes from the replica's metrics, and may be absurd.
         let up_since =
             link.up_for.and_then(|up_for| self.now.checked_sub(up_for)).filter(|time| *time >= UNIX_EPOCH);
+        let up_since = up_since.and_then(|since| Timestamp::try_from(since).ok());
         json!({
             "peer": link.peer,
             "lane": link.lane,
             "up": link.is_up,
-            "up_since": up_since.map(|since| humantime::format_rfc3339_millis(since).to_string()),
+            "up_since": up_since.map(|since| format!("{since:.3}")),
             "round_trip_ms": link.round_trip.map(|time| time.as_micros() as f64 / 1e3),
             "silent_seconds": self.metrics.silence(link).map(|silence| silence.as_secs_f64()),
             "frame_wait_seconds": link.frame_wait.map(|wait| wait.as_secs_f64()),

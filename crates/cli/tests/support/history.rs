@@ -1,7 +1,6 @@
 //! Reconstructs which links were up at each moment from the replicas' JSON events.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use serde_json::Value;
 
@@ -43,7 +42,7 @@ impl History {
 
     /// Records that `replica` is shutting down now. Its links count as down until it reports them up again.
     pub fn ends(&mut self, replica: u8) {
-        let time = humantime::format_rfc3339_micros(SystemTime::now()).to_string();
+        let time = format!("{:.6}", jiff::Timestamp::now());
         self.0.push(Moment { time, replica, change: Change::Ends });
     }
 

@@ -1,10 +1,10 @@
 //! [`OwnedLinks`]: the table of the links that one shard reads.
 
-use std::collections::hash_map::{HashMap, Keys};
-use std::hash::BuildHasherDefault;
+use std::collections::hash_map::Keys;
+
+use rustc_hash::FxHashMap;
 
 use crate::node::link::OwnedLink;
-use crate::os::driver::CountedHasher;
 use crate::proto::mesh::LinkId;
 
 /// A link's position in [`OwnedLinks`]. It is valid until the link is removed.
@@ -12,14 +12,14 @@ pub(super) type LinkIndex = usize;
 
 /// The links of one shard. A link is looked up by ID once per completion, and by index for each frame.
 pub(super) struct OwnedLinks<S> {
-    indices: HashMap<LinkId, LinkIndex, BuildHasherDefault<CountedHasher>>,
+    indices: FxHashMap<LinkId, LinkIndex>,
     slots: Vec<Option<OwnedLink<S>>>,
     free: Vec<LinkIndex>,
 }
 
 impl<S> OwnedLinks<S> {
     pub(super) fn new() -> Self {
-        Self { indices: HashMap::default(), slots: Vec::new(), free: Vec::new() }
+        Self { indices: FxHashMap::default(), slots: Vec::new(), free: Vec::new() }
     }
 
     pub(super) fn insert(&mut self, id: LinkId, link: OwnedLink<S>) -> LinkIndex {

@@ -34,7 +34,8 @@ pub(crate) fn current_thread() -> usize {
 }
 
 /// Locks a mutex of `std` even if it is poisoned. Use it only where no update can be left half done.
-#[cfg(feature = "node")]
-pub(crate) fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+#[cfg(any(feature = "blocking", feature = "node"))]
+#[inline]
+pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

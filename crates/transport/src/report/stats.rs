@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use replink_frame::{Flags, ReplicaId, Status};
@@ -18,6 +18,7 @@ use crate::proto::mesh::DownReason;
 use crate::proto::mesh::{LinkId, Role, RoundTrip};
 use crate::proto::peer_lane::PeerLane;
 use crate::security::KeyStats;
+use crate::sync::lock;
 
 /// A snapshot of a node, from [`Handle::stats`](crate::Handle::stats). Counters start when the node is
 /// created.
@@ -508,11 +509,6 @@ impl<A: Copy, B: Copy> CounterMap<(A, B)> {
     fn triples(&self) -> Vec<(A, B, u64)> {
         lock(&self.0).iter().map(|(&(a, b), &count)| (a, b, count)).collect()
     }
-}
-
-/// Locks `mutex` even if it is poisoned. A panic cannot leave a counter invalid.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The upper bounds of the buckets in microseconds, from a loopback round trip to several seconds.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
-use replink_transport::internals::failures::Failures;
+use replink_transport::internals::failures::{Failures, add_attempts};
 use replink_transport::node::{Event, Handle, PeerStats};
 
 /// Records the few facts that only a node's events provide: why links have ended, and when the configuration
@@ -35,7 +35,7 @@ impl Observer {
     /// Returns the failures of the configured `peers` of `node`, and forgets all others.
     pub(crate) fn failures(&self, node: &Handle, peers: &[PeerStats]) -> Failures {
         let failures = &mut self.lock().failures;
-        failures.add_attempts_of(node);
+        add_attempts(failures, node);
         failures.retain(peers);
         failures.clone()
     }

@@ -32,7 +32,7 @@ pub(crate) fn encode(
     for Family { name, help, kind, samples } in families {
         let (name, metric_type) = match kind {
             // The encoder appends the suffix itself.
-            Kind::Counter => (name.strip_suffix("_total").unwrap_or(name), MetricType::Counter),
+            Kind::Counter => (name.trim_suffix("_total"), MetricType::Counter),
             Kind::Gauge => (*name, MetricType::Gauge),
             Kind::Histogram => (*name, MetricType::Histogram),
         };

@@ -141,12 +141,12 @@ impl PairFile {
             return Err(vec![Some(number)]);
         }
         let text = std::str::from_utf8(bytes).expect("each line is text");
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let body = text.strip_suffix('\n').unwrap_or(text);
+        let text = text.trim_prefix('\u{feff}');
+        let body = text.trim_suffix('\n');
         if !body.contains('\n') && body.trim().contains('\r') {
             return Err(vec![Some(1)]);
         }
-        let lines = body.split('\n').map(|line| line.strip_suffix('\r').unwrap_or(line));
+        let lines = body.split('\n').map(|line| line.trim_suffix('\r'));
         let mut lines = (1..)
             .zip(lines)
             .filter(|(_, line)| !matches!(line.trim_start().chars().next(), None | Some('#')));

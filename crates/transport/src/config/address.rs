@@ -149,7 +149,7 @@ impl fmt::Display for Address {
 /// Returns whether `host` is a host name by RFC 1123. Underscores are allowed, because container networks use
 /// them. A name whose last label is a number is rejected as a mistyped IPv4 address.
 fn is_host_name(host: &str) -> bool {
-    let host = host.strip_suffix('.').unwrap_or(host);
+    let host = host.trim_suffix('.');
     let inner = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let label = |label: &str| {
         (1..=63).contains(&label.len())

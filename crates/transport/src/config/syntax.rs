@@ -123,7 +123,7 @@ pub(super) fn is_path(text: &str) -> bool {
     ];
     const EXTENSIONS: [&str; 6] = [".key", ".keys", ".pem", ".secret", ".txt", ".env"];
     // Some tools mark a path with `@`.
-    let text = text.strip_prefix('@').unwrap_or(text);
+    let text = text.trim_prefix('@');
     let is_windows = text.get(1..3) == Some(":\\") || text.starts_with("\\\\");
     // Base64 may have been converted to lower case, but neither of its alphabets has both a slash and one of
     // these.
@@ -139,7 +139,7 @@ pub(super) fn is_path(text: &str) -> bool {
 
 /// Returns the value if `text` is a line copied from an environment, TOML or YAML file, such as `KEY=value`.
 pub(super) fn assigned_value(text: &str) -> Option<&str> {
-    let text = text.strip_prefix("export ").unwrap_or(text);
+    let text = text.trim_prefix("export ");
     let (name, value) =
         text.split_once('=').into_iter().chain(text.split_once(": ")).min_by_key(|(name, _)| name.len())?;
     let name = name.trim_end();

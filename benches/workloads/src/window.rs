@@ -145,7 +145,7 @@ impl Counters {
 
 fn anonymous_bytes() -> Result<u64> {
     let status = fs::read_to_string("/proc/self/status")?;
-    let kibibytes = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
+    let kibibytes = status.lines().find_map(|line| line.strip_circumfix("RssAnon:", "kB"));
     Ok(kibibytes.context("/proc/self/status has no RssAnon")?.trim().parse::<u64>()? << 10)
 }
 

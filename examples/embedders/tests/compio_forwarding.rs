@@ -54,8 +54,7 @@ impl Replica {
     fn stored(&self, thread: u32, peer: u32) -> Vec<u32> {
         let prefix = format!("thread {thread} stores from replica {peer}: ");
         let output = fs::read_to_string(&self.output).unwrap();
-        let views =
-            output.split_inclusive('\n').filter_map(|line| line.strip_prefix(&prefix)?.strip_suffix('\n'));
+        let views = output.split_inclusive('\n').filter_map(|line| line.strip_circumfix(&prefix, '\n'));
         views.map(|view| view.parse().unwrap()).collect()
     }
 

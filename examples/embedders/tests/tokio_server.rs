@@ -107,8 +107,7 @@ impl Server {
 
     /// Returns the requests that the server has printed after `verb`.
     fn requests(&self, verb: &str) -> Vec<u32> {
-        let parse =
-            |line: &str| line.strip_prefix(verb)?.strip_prefix(" b\"")?.strip_suffix('"')?.parse().ok();
+        let parse = |line: &str| line.strip_prefix(verb)?.strip_circumfix(" b\"", '"')?.parse().ok();
         self.printed().lines().filter_map(parse).collect()
     }
 
@@ -220,7 +219,7 @@ fn a_shutdown_names_the_requests_that_have_no_answer() {
 /// Returns the numbers of the entries that `page-cluster` has received from `peer`.
 fn entries(server: &Server, peer: usize) -> Vec<u32> {
     let prefix = format!("replica {peer} sent b\"entry ");
-    let parse = |line: &str| line.strip_prefix(&prefix)?.strip_suffix('"')?.parse().ok();
+    let parse = |line: &str| line.strip_circumfix(&prefix, '"')?.parse().ok();
     server.printed().lines().filter_map(parse).collect()
 }
 

@@ -27,12 +27,7 @@ pub(super) fn unquote(text: &str) -> Option<&str> {
         ("\u{201E}", "\u{201C}"),
         ("\u{AB}", "\u{BB}"),
     ];
-    QUOTES.into_iter().find_map(|(open, close)| between(text, open, close))
-}
-
-/// Returns the rest of `text` if it starts with `open` and ends with `close`.
-fn between<'a>(text: &'a str, open: &str, close: &str) -> Option<&'a str> {
-    text.strip_prefix(open)?.strip_suffix(close)
+    QUOTES.into_iter().find_map(|(open, close)| text.strip_circumfix(open, close))
 }
 
 fn contains_ignoring_case(text: &str, word: &str) -> bool {
@@ -60,7 +55,7 @@ pub(super) fn has_variable(text: &str) -> bool {
         .any(|(open, close)| has_tag(text, open, close))
         || surrounding
             .iter()
-            .filter_map(|(open, close)| between(text, open, close))
+            .filter_map(|(open, close)| text.strip_circumfix(open, close))
             .any(|name| consists_of_words(name, b"_."))
 }
 
@@ -80,7 +75,7 @@ pub(super) fn is_one_name(text: &str) -> bool {
 
 /// Matches the tags of Go templates, Jinja, ERB and BOSH, and a whole value such as `<your secret>`.
 pub(super) fn has_template_tag(text: &str) -> bool {
-    let whole = between(text, "<", ">").or_else(|| between(text, "{", "}"));
+    let whole = text.strip_circumfix("<", ">").or_else(|| text.strip_circumfix("{", "}"));
     [("{{", "}}"), ("{%", "%}"), ("<%", "%>"), ("((", "))")]
         .iter()
         .any(|(open, close)| has_tag(text, open, close))

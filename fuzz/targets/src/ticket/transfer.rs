@@ -85,7 +85,7 @@ impl Transfer<'_> {
             predecessor.link(link, inbound, outbound).expect("a transferable link");
             predecessor.finish().expect("a reply");
         });
-        let link = sent.strip_prefix(&self.node[..]).and_then(|rest| rest.strip_suffix(&head(END, 0)));
+        let link = sent.strip_circumfix(&self.node[..], &head(END, 0));
         let (link_head, body) = link.expect("a node message, then an end message").split_at(16);
         assert_eq!(link_head, head(LINK, body.len()));
         body.to_vec()

@@ -365,7 +365,7 @@ impl Ledger {
         let has = |&(peer, lane, link): &(ReplicaId, u16, LinkId)| {
             live.iter().any(|&(its_peer, its_lane, its, _)| (its_peer, its_lane, its) == (peer, lane, link))
         };
-        let twice = shown.windows(2).find(|pair| (pair[0].0, pair[0].1) == (pair[1].0, pair[1].1));
+        let twice = shown.array_windows().find(|[link, next]| (link.0, link.1) == (next.0, next.1));
         if let Some(pair) = twice {
             return Err(broken!(Lanes, "{process:?} has two links to one peer and lane: {pair:?}"));
         }

@@ -243,8 +243,7 @@ fn successive_renewals_are_reported_in_order() {
                 Seen::Renewed(link, by) if links.contains(link) => Some([*link, *by]),
                 _ => None,
             });
-            let (in_order, found) =
-                (links.windows(2).map(|two| [two[0], two[1]]), renewals.collect::<Vec<_>>());
+            let (in_order, found) = (links.array_windows::<2>().copied(), renewals.collect::<Vec<_>>());
             assert!(found.iter().copied().eq(in_order), "{links:?}: {found:?}");
         }
     });

@@ -278,7 +278,7 @@ fn the_same_seed_gives_the_same_run() {
     };
     let runs: Vec<_> = (0..10).map(run).collect();
     assert_eq!(runs, (0..10).map(run).collect::<Vec<_>>());
-    assert!(runs.windows(2).all(|two| two[0].0 != two[1].0));
+    assert!(runs.array_windows().all(|[run, next]| run.0 != next.0));
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn pings_are_one_interval_apart() {
     for (mut harness, link) in both_ends(700, 3000) {
         let pings = times_of(&Action::Ping { link }, &mut harness, 2900);
         assert!(pings.len() >= 4 && pings[0] <= 700, "{pings:?}");
-        assert!(pings.windows(2).all(|two| two[1] - two[0] == 700), "{pings:?}");
+        assert!(pings.array_windows().all(|[ping, next]| next - ping == 700), "{pings:?}");
     }
 }
 

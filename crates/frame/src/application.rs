@@ -72,7 +72,7 @@ impl Deref for ReplicatedHeader<'_> {
 #[inline]
 pub(crate) fn check_size(header: &GenericHeader, limit: u32) -> Result<(), FrameError> {
     let found = header.size.get();
-    if (HEADER_SIZE_U32..=limit).contains(&found) { Ok(()) } else { Err(FrameError::Size { found, limit }) }
+    (HEADER_SIZE_U32..=limit).contains(&found).ok_or(FrameError::Size { found, limit })
 }
 
 /// F-3: the frame must carry the link's cluster id.

@@ -235,7 +235,7 @@ impl Redemption {
         let mac = with_stack_wipe(|| {
             ticket_mac(app, key, &self.nonce, self.index, binding.socket, parsed.state, binding.payload)
         });
-        if mac.matches(parsed.mac) { Ok(()) } else { Err(TicketError::Mac) }
+        mac.matches(parsed.mac).ok_or(TicketError::Mac)
     }
 }
 

@@ -86,7 +86,7 @@ pub(crate) fn set_receive_buffer_size(socket: &socket2::Socket, bytes: usize) ->
     let set = unsafe {
         libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, pointer, INT_LEN)
     };
-    if set == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    (set == 0).ok_or_else(io::Error::last_os_error)
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
@@ -145,7 +145,7 @@ fn name_of<T>(stream: &TcpStream) -> io::Result<SockAddr> {
             *len = size;
             libc::getsockopt(stream.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERNAME, storage.cast(), len)
         };
-        if got == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+        (got == 0).ok_or_else(io::Error::last_os_error)
     };
     // SAFETY: if `get` succeeds, the kernel has initialized the address and set `len` to its length.
     let ((), address) = unsafe { SockAddr::try_init(get) }?;

@@ -44,7 +44,7 @@ pub(crate) fn fill(
     run: &Run,
 ) -> Result<(), Failure> {
     let Some(sender) = shard.handle().sender(peer, shard.lane()) else {
-        return if run.is_over() { Ok(()) } else { Err("the link is down".into()) };
+        return run.is_over().ok_or_else(|| "the link is down".into());
     };
     let mut bytes = 0;
     let mut wait = Duration::ZERO;

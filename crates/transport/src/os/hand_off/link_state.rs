@@ -322,7 +322,7 @@ impl StateHead {
             at_most("body bytes", u64::from(*len), header.body_len() as u64)?;
             expected = expected.saturating_add(u64::from(*len));
         }
-        if expected == len { Ok(()) } else { Err(malformed("the lengths do not add up")) }
+        (expected == len).ok_or_else(|| malformed("the lengths do not add up"))
     }
 
     /// Decodes and validates the sizes of the queued frames.
@@ -352,7 +352,7 @@ fn field<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], StateError> {
 }
 
 fn at_most(what: &'static str, found: u64, limit: u64) -> Result<(), StateError> {
-    if found <= limit { Ok(()) } else { Err(StateError::Limit { what, found, limit }) }
+    (found <= limit).ok_or(StateError::Limit { what, found, limit })
 }
 
 pub(super) fn malformed(what: &'static str) -> StateError {

@@ -35,6 +35,6 @@ impl RingAddress {
         // does not keep the pointer after the call.
         let sent =
             unsafe { libc::syscall(libc::SYS_io_uring_register, -1, SEND_MESSAGE, &raw const message, 1) };
-        if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+        (sent >= 0).ok_or_else(io::Error::last_os_error)
     }
 }

@@ -665,9 +665,8 @@ fn pause_answers_a_peer_that_never_holds_its_requests_back() {
         if follower.phase() == Phase::Paused {
             break;
         }
-        while let Some(&(_, request)) = open.front().filter(|&&(stored_at, _)| stored_at <= now) {
+        while let Some((_, request)) = open.pop_front_if(|(stored_at, _)| *stored_at <= now) {
             follower.send_reply(request, Bytes::new()).unwrap();
-            open.pop_front();
         }
         pair.run(5 * MILLISECOND, |_| false);
     }

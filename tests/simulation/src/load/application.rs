@@ -93,8 +93,7 @@ impl<E: Endpoint> Application<E> {
         while let Some(input) = self.endpoint.recv() {
             self.handle(input, around)?;
         }
-        while self.writes.front().is_some_and(|&(stored_at, _)| stored_at <= now) {
-            let (_, request) = self.writes.pop_front().unwrap();
+        while let Some((_, request)) = self.writes.pop_front_if(|(stored_at, _)| *stored_at <= now) {
             self.endpoint.reply(request, Bytes::new());
         }
         let counterpart = around.plan.counterpart(self.host);

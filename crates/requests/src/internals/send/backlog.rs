@@ -31,9 +31,8 @@ impl ReplyBacklog {
 
     /// Forgets the replies that are among the first `sent` items of the queue.
     pub(super) fn forget_sent(&mut self, sent: u64) {
-        while let Some(reply) = self.replies.front().filter(|reply| reply.position <= sent) {
+        while let Some(reply) = self.replies.pop_front_if(|reply| reply.position <= sent) {
             self.costs[reply.class as usize] -= reply.cost;
-            self.replies.pop_front();
         }
     }
 

@@ -78,13 +78,11 @@ impl Pipe {
     /// Removes and returns the segments that are due at `now`. The caller delivers them.
     pub(super) fn land(&mut self, now: u64) -> Vec<Item> {
         let mut landed = Vec::new();
-        while self.in_flight.front().is_some_and(|&(at, _)| at <= now) {
-            if let Some((_, item)) = self.in_flight.pop_front() {
-                if let Item::Bytes(bytes) = &item {
-                    self.bytes_in_flight -= bytes.len();
-                }
-                landed.push(item);
+        while let Some((_, item)) = self.in_flight.pop_front_if(|(at, _)| *at <= now) {
+            if let Item::Bytes(bytes) = &item {
+                self.bytes_in_flight -= bytes.len();
             }
+            landed.push(item);
         }
         landed
     }

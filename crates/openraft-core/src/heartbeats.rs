@@ -10,7 +10,6 @@
 //! [`Unanswered`] keeps those from filling the group's queue, which would then refuse the next.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -57,11 +56,7 @@ impl ExtraHeartbeats {
     }
 
     /// Sends a heartbeat in each interval in which the group's `Raft` says that it leads.
-    pub async fn repeat(
-        target: Target<impl Value + Display>,
-        vote: impl Value,
-        timeout: Duration,
-    ) -> Infallible {
+    pub async fn repeat(target: Target<impl Value + Display>, vote: impl Value, timeout: Duration) -> ! {
         let mut heartbeats = Self::default();
         loop {
             let Some(raft) = target.router.served_raft(target.group) else {
@@ -78,7 +73,7 @@ impl ExtraHeartbeats {
 
 /// The follower's side, for one group: its latest heartbeats, oldest first.
 #[derive(Default)]
-pub(crate) struct Unanswered(VecDeque<oneshot::Sender<Infallible>>);
+pub(crate) struct Unanswered(VecDeque<oneshot::Sender<!>>);
 
 impl Unanswered {
     /// Notes a new heartbeat. The future completes once so many have followed it that its sender no longer

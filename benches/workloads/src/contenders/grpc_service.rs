@@ -2,7 +2,6 @@
 //!
 //! It uses TLS 1.3 with AES-128-GCM, `TCP_NODELAY`, and tonic's default HTTP/2 settings.
 
-use std::convert::Infallible;
 use std::future::{self, Ready};
 use std::net::{self, SocketAddr};
 use std::task::{Context, Poll};
@@ -98,10 +97,10 @@ where
     F: Fn(Streaming<Bytes>) -> Responses + Copy + Send + 'static,
 {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

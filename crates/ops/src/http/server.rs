@@ -1,7 +1,6 @@
 //! A small single-threaded HTTP server for `/metrics`, `/healthz` and `/readyz`.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::net::TcpListener as StandardListener;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -147,7 +146,7 @@ async fn accept_all(listener: &Arc<TcpListener>, spare: &Spare, pages: &Arc<impl
 async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) {
     let service = service_fn(|request: Request<Incoming>| {
         let answer = answer(request.method(), request.uri().path(), &*pages);
-        async { Ok::<_, Infallible>(answer) }
+        async { Ok::<_, !>(answer) }
     });
     let connection = http1::Builder::new()
         .keep_alive(false)

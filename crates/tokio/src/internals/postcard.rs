@@ -1,7 +1,5 @@
 //! Writes and reads postcard, with errors that state their cause. postcard's own are names such as `Pop`.
 
-use std::convert::Infallible;
-
 use postcard::ser_flavors::Flavor;
 use postcard::{DecodeError, DeserializerError, SerializerError, UnexpectedEnd};
 use serde::Serialize;
@@ -30,7 +28,7 @@ pub fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), CodecError>
 }
 
 #[cold]
-fn unwritable(error: &SerializerError<Infallible, Infallible>) -> CodecError {
+fn unwritable(error: &SerializerError<!, !>) -> CodecError {
     match error {
         SerializerError::SeqLengthUnknown => CodecError::new(
             "postcard cannot write a list or map of unknown length, such as a flattened struct",
@@ -40,7 +38,7 @@ fn unwritable(error: &SerializerError<Infallible, Infallible>) -> CodecError {
 }
 
 #[cold]
-fn unreadable(error: &DeserializerError<UnexpectedEnd, Infallible>) -> CodecError {
+fn unreadable(error: &DeserializerError<UnexpectedEnd, !>) -> CodecError {
     match error {
         DeserializerError::Decode(DecodeError::Pop(_)) => CodecError::new("the bytes end within the value"),
         DeserializerError::UnsupportedDeserAny
@@ -57,17 +55,17 @@ struct Append<'a>(&'a mut Vec<u8>);
 
 impl Flavor for Append<'_> {
     type Output = ();
-    type PushError = Infallible;
-    type FinalizeError = Infallible;
+    type PushError = !;
+    type FinalizeError = !;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
+    fn try_push(&mut self, byte: u8) -> Result<(), !> {
         self.0.push(byte);
         Ok(())
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), !> {
         match bytes {
             // Most lengths and variants take one byte, which is not worth a call of `memcpy`.
             [byte] => self.0.push(*byte),
@@ -76,7 +74,7 @@ impl Flavor for Append<'_> {
         Ok(())
     }
 
-    fn finalize(self) -> Result<(), Infallible> {
+    fn finalize(self) -> Result<(), !> {
         Ok(())
     }
 }

@@ -1,27 +1,27 @@
 //! Synchronization primitives: those of `std`, or under `cfg(loom)` those of the loom model checker, which
 //! explores every interleaving.
 
-#[cfg(loom)]
-pub(crate) use loom::sync::{Mutex, MutexGuard};
-#[cfg(not(loom))]
-pub(crate) use std::sync::{Mutex, MutexGuard};
+cfg_select! {
+    loom => {
+        use loom::sync as primitives;
 
-#[cfg(all(loom, feature = "node"))]
-pub(crate) use loom::sync::atomic::{AtomicBool, AtomicUsize};
-#[cfg(all(not(loom), feature = "node"))]
-pub(crate) use std::sync::atomic::{AtomicBool, AtomicUsize};
+        // loom runs all of its threads on one OS thread, so it needs its own thread-local storage.
+        #[cfg(feature = "node")]
+        loom::thread_local!(static THREAD_MARKER: Box<u8> = Box::default());
+    }
+    _ => {
+        use std::sync as primitives;
 
-#[cfg(all(loom, feature = "node"))]
-pub(crate) use loom::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-#[cfg(all(not(loom), feature = "node"))]
-pub(crate) use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+        #[cfg(feature = "node")]
+        thread_local!(static THREAD_MARKER: u8 = const { 0 });
+    }
+}
 
-#[cfg(all(not(loom), feature = "node"))]
-thread_local!(static THREAD_MARKER: u8 = const { 0 });
-
-// loom runs all of its threads on one OS thread, so it needs its own thread-local storage.
-#[cfg(all(loom, feature = "node"))]
-loom::thread_local!(static THREAD_MARKER: Box<u8> = Box::default());
+#[cfg(feature = "node")]
+pub(crate) use primitives::atomic::{AtomicBool, AtomicUsize};
+pub(crate) use primitives::{Mutex, MutexGuard};
+#[cfg(feature = "node")]
+pub(crate) use primitives::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Returns an ID that is unique among running threads: the address of a thread-local variable.
 #[cfg(feature = "node")]

@@ -1,6 +1,7 @@
 //! Loopback sockets with the same options that links use.
 
 use std::io;
+use std::mem::DropGuard;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
@@ -42,14 +43,9 @@ pub(crate) fn connected_pair() -> io::Result<(TcpStream, TcpStream)> {
     Ok((ours, theirs))
 }
 
-/// A guard that connects to the address when dropped, to wake a thread blocked in `accept`.
+/// Returns a guard that connects to `address` when dropped, to wake a thread blocked in `accept`.
 ///
 /// The dialer holds it, so the acceptor wakes even if the dialer fails.
-#[derive(Debug)]
-pub(crate) struct WakeAcceptor(pub SocketAddr);
-
-impl Drop for WakeAcceptor {
-    fn drop(&mut self) {
-        drop(TcpStream::connect(self.0));
-    }
+pub(crate) fn wake_acceptor_on_drop(address: SocketAddr) -> impl Sized {
+    DropGuard::new(address, |address| drop(TcpStream::connect(address)))
 }

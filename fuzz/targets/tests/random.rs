@@ -6,6 +6,7 @@
 //! reproduce it.
 
 use std::env;
+use std::mem::DropGuard;
 use std::time::{Duration, Instant};
 
 use replink_tests::random::Random;
@@ -63,28 +64,15 @@ fn every_target_passes_on_random_mutations() {
         let mut count = 0;
         while count < INPUTS_MAX && Instant::now() < deadline {
             let input = mutate(&pool, &mut random);
-            let _report = FailureReport { target, seed, input: &input };
+            let on_panic = DropGuard::new(&input, |input| {
+                let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
+                println!("REPLINK_FUZZ_TARGET={target} REPLINK_FUZZ_SEED={seed}; the input: {hex}");
+            });
             run(&input);
+            DropGuard::dismiss(on_panic);
             count += 1;
         }
         println!("{target}: {count} inputs");
-    }
-}
-
-/// Prints the seed and the input if it is dropped during a panic.
-struct FailureReport<'a> {
-    target: &'a str,
-    seed: u64,
-    input: &'a [u8],
-}
-
-impl Drop for FailureReport<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let Self { target, seed, input } = self;
-            let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
-            println!("REPLINK_FUZZ_TARGET={target} REPLINK_FUZZ_SEED={seed}; the input: {hex}");
-        }
     }
 }
 

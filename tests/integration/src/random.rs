@@ -1,5 +1,7 @@
 //! A seeded random number generator. A failing test prints the seed that reproduces it.
 
+use std::mem::DropGuard;
+
 pub use replink_sim::Random;
 
 /// The environment variable that overrides a test's seeds: one seed to reproduce a failure, or a range
@@ -8,14 +10,17 @@ pub const SEED_VARIABLE: &str = "REPLINK_TEST_SEED";
 
 /// Runs `test` with the seeds `0..count`, or with those in [`SEED_VARIABLE`]. Prints the seed if `test`
 /// panics.
+#[expect(clippy::print_stderr, reason = "the seed is needed to reproduce a failure")]
 pub fn for_each_seed(count: u64, mut test: impl FnMut(&mut Random)) {
     let range = match std::env::var(SEED_VARIABLE) {
         Ok(given) => parse(&given),
         Err(_) => 0..count,
     };
     for seed in range {
-        let _guard = PrintSeedOnPanic(seed);
+        let on_panic =
+            DropGuard::new(seed, |seed| eprintln!("the seed was {seed}; repeat with {SEED_VARIABLE}={seed}"));
         test(&mut Random::new(seed));
+        DropGuard::dismiss(on_panic);
     }
 }
 
@@ -23,15 +28,4 @@ fn parse(text: &str) -> std::ops::Range<u64> {
     let number = |text: &str| text.parse::<u64>().unwrap();
     text.split_once("..")
         .map_or_else(|| number(text)..number(text) + 1, |(from, to)| number(from)..number(to))
-}
-
-struct PrintSeedOnPanic(u64);
-
-impl Drop for PrintSeedOnPanic {
-    #[expect(clippy::print_stderr, reason = "the seed is needed to reproduce a failure")]
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("the seed was {0}; repeat with {SEED_VARIABLE}={0}", self.0);
-        }
-    }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
-use crate::loopback::{WakeAcceptor, listener, set_up};
+use crate::loopback::{listener, set_up, wake_acceptor_on_drop};
 use crate::{Counted, Counter, Failure, Handshakes, Run, Task, Window, on_threads};
 
 /// The size of a handshake frame.
@@ -21,7 +21,7 @@ pub(super) fn measure(window: Window) -> Result<Handshakes, Failure> {
 }
 
 fn dial(address: SocketAddr, run: &Run) -> Result<Counted, Failure> {
-    let _wake_acceptor = WakeAcceptor(address);
+    let _wake_acceptor = wake_acceptor_on_drop(address);
     let mut message = [7; MESSAGE_SIZE];
     let mut counter = Counter::new(run);
     while counter.is_running() {
@@ -39,8 +39,8 @@ fn exchange(address: SocketAddr, message: &mut [u8; MESSAGE_SIZE]) -> io::Result
     stream.write_all(message)
 }
 
-/// Answers connections until one fails after the window has ended. The dialer's [`WakeAcceptor`] causes that
-/// failure.
+/// Answers connections until one fails after the window has ended. The dialer's [`wake_acceptor_on_drop`]
+/// causes that failure.
 fn accept(listener: &TcpListener, run: &Run) -> Result<Counted, Failure> {
     let mut message = [0; MESSAGE_SIZE];
     let mut counter = Counter::of_time(run);

@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::io::Write;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -30,15 +31,6 @@ const LOG_BYTES_MAX: usize = 32 * 1024;
 const EVENT_BYTES_MAX: usize = 32 * 1024;
 const DESCRIPTORS_MAX: usize = 256 + 64 + 64;
 const MEMORY_MAX: usize = 64 << 20;
-
-/// Stops the flood on drop, so that a failed assertion does not leave it running.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
 
 /// Returns a process's descriptor count and resident bytes, or `None` if `/proc` denies access.
 fn resource_usage(process: u32) -> Option<(usize, usize)> {
@@ -98,7 +90,8 @@ fn flood_a_replica() {
             })
         });
         let is_flooding = || flooders.iter().all(|flooder| !flooder.is_finished());
-        let _over = StopOnDrop(&over);
+        // A failed assertion must not leave the flood running.
+        let _over = DropGuard::new(&over, |over| over.store(true, Ordering::Relaxed));
         let (started, mut scrapes, mut accepted) = (Instant::now(), 0, 0.0);
         while started.elapsed() < FLOOD || scrapes <= 10 || accepted <= 500.0 {
             let samples = Samples::scrape(metrics);

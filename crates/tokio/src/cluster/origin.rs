@@ -3,7 +3,7 @@
 use std::io;
 use std::net::TcpListener;
 #[cfg(target_os = "linux")]
-use std::{net::Shutdown, os::unix::net::UnixStream, time::Duration, time::Instant};
+use std::{mem::DropGuard, net::Shutdown, os::unix::net::UnixStream, time::Duration, time::Instant};
 
 use replink_transport::internals::{check_external_poller, start_thread};
 use replink_transport::{Config, Node, NodeOptions};
@@ -33,9 +33,12 @@ impl Origin {
             #[cfg(target_os = "linux")]
             Self::Predecessor(stream, timeout) => {
                 let deadline = replink_requests::internals::deadline_after(Instant::now(), timeout);
-                let mut guard = BreakOffOnDrop(Some(stream.try_clone()?));
+                // If this successor gives up, it ends the hand-off, so that the predecessor keeps its links.
+                let break_off = DropGuard::new(stream.try_clone()?, |stream| {
+                    let _ = stream.shutdown(Shutdown::Both); // It fails only if the predecessor has closed it.
+                });
                 let node = blocking(move || Ok(Node::take_over(config, options, &stream, deadline)?)).await;
-                guard.0 = None;
+                drop(DropGuard::dismiss(break_off));
                 node
             }
         }
@@ -50,17 +53,4 @@ async fn blocking(
     let (sender, opened) = oneshot::channel();
     start_thread("replink-open", move || drop(sender.send(open())))?;
     opened.await.map_err(io::Error::other)?
-}
-
-/// Ends a hand-off whose successor has given up, so that the predecessor keeps its links.
-#[cfg(target_os = "linux")]
-struct BreakOffOnDrop(Option<UnixStream>);
-
-#[cfg(target_os = "linux")]
-impl Drop for BreakOffOnDrop {
-    fn drop(&mut self) {
-        if let Some(stream) = &self.0 {
-            let _ = stream.shutdown(Shutdown::Both); // It fails only if the predecessor has closed it.
-        }
-    }
 }

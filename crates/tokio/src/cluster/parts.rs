@@ -7,6 +7,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -39,10 +40,10 @@ impl PartReader {
     /// Waits for the next part. The time limit stops if the future is dropped.
     pub(super) async fn next(&mut self) -> Option<Result<Bytes, PeerError>> {
         let shared = Arc::clone(&self.conversation.shared);
-        let wait = CancelWaitOnDrop { shared: &shared, stream: self.conversation.token };
+        let wait = cancel_wait_on_drop(&shared, self.conversation.token);
         let part = poll_fn(|context| self.poll_tracked(context)).await;
-        // The read has ended, so there is no wait to cancel. The guard owns nothing that could leak.
-        std::mem::forget(wait);
+        // The read has ended, so there is no wait to cancel.
+        DropGuard::dismiss(wait);
         part
     }
 
@@ -124,11 +125,11 @@ impl PartWriter {
     pub(super) async fn write(&mut self, part: Option<&Bytes>) -> Result<(), PeerError> {
         self.cancel_send();
         let Conversation { shared, token, .. } = &self.conversation;
-        let wait = CancelWaitOnDrop { shared, stream: *token };
+        let wait = cancel_wait_on_drop(shared, *token);
         let written =
             shared.enqueue(|layer, waiter| layer.poll_write(*token, part, waiter, shared.clock.now())).await;
         // The write has ended, so a drop during the yield below must not count as giving up.
-        std::mem::forget(wait);
+        DropGuard::dismiss(wait);
         yield_on_error(written).await
     }
 
@@ -176,17 +177,10 @@ impl Drop for PartWriter {
     }
 }
 
-/// Stops the time limit of a stream if a future that waits for it is dropped. Forget it when the wait is
-/// over.
-struct CancelWaitOnDrop<'a> {
-    shared: &'a Shared,
-    stream: Token,
-}
-
-impl Drop for CancelWaitOnDrop<'_> {
-    fn drop(&mut self) {
-        self.shared.with_time(|layer, now| layer.cancel_wait(self.stream, now));
-    }
+/// Returns a guard that stops the time limit of `stream` if a future that waits for it is dropped. Dismiss it
+/// when the wait is over.
+fn cancel_wait_on_drop(shared: &Shared, stream: Token) -> DropGuard<(), impl FnOnce(())> {
+    DropGuard::new((), move |()| shared.with_time(|layer, now| layer.cancel_wait(stream, now)))
 }
 
 fn untrack_wait(conversation: &Conversation) {

@@ -1,6 +1,7 @@
 //! Builds the frames that the attacker of a sweep sends in place of a genuine one.
 
 use std::collections::BTreeSet;
+use std::mem::DropGuard;
 use std::ops::Range;
 
 use super::recording::Recorded;
@@ -81,26 +82,14 @@ pub(super) fn try_each(genuine: &[Frame], recording: &[Recorded], mut deliver: i
                     continue;
                 }
                 if tried.insert(frame) {
-                    let _report = FailureReport { edit, recorded };
+                    let on_panic = DropGuard::new(recorded, |Recorded { kind, origin, .. }| {
+                        eprintln!("the attacker applied {edit:?} to the {kind} from {origin}");
+                    });
                     deliver(&frame);
+                    DropGuard::dismiss(on_panic);
                 }
             }
         }
     }
     tried.len()
-}
-
-/// Describes the attacker's frame if it is dropped during a panic.
-struct FailureReport<'a> {
-    edit: &'a Edit,
-    recorded: &'a Recorded,
-}
-
-impl Drop for FailureReport<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let Recorded { kind, origin, .. } = self.recorded;
-            eprintln!("the attacker applied {:?} to the {kind} from {origin}", self.edit);
-        }
-    }
 }

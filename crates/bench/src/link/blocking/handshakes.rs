@@ -9,7 +9,7 @@ use replink_transport::handshake::{Availability, DialTarget};
 use replink_transport::{Endpoint, Link};
 
 use crate::link::Cluster;
-use crate::loopback::{STALL_MAX, WakeAcceptor};
+use crate::loopback::{STALL_MAX, wake_acceptor_on_drop};
 use crate::{Counted, Counter, Failure, Handshakes, Run, Task, Window, on_threads};
 
 pub(crate) fn measure(cluster: &Cluster, window: Window) -> Result<Handshakes, Failure> {
@@ -18,7 +18,7 @@ pub(crate) fn measure(cluster: &Cluster, window: Window) -> Result<Handshakes, F
     let address = listener.local_addr()?;
     let tasks: Vec<Task<'_>> = vec![
         Task::sending(move |run| {
-            let _wake_acceptor = WakeAcceptor(address);
+            let _wake_acceptor = wake_acceptor_on_drop(address);
             dial(&dialer, address, run)
         }),
         Task::receiving(move |run| accept(&acceptor, &listener, run)),
@@ -39,8 +39,8 @@ pub(crate) fn dial(dialer: &Endpoint, address: SocketAddr, run: &Run) -> Result<
     Ok(counter.finish())
 }
 
-/// Accepts handshakes until one fails after the window has ended. The dialer's [`WakeAcceptor`] causes that
-/// failure.
+/// Accepts handshakes until one fails after the window has ended. The dialer's [`wake_acceptor_on_drop`]
+/// causes that failure.
 fn accept(acceptor: &Endpoint, listener: &TcpListener, run: &Run) -> Result<Counted, Failure> {
     let mut counter = Counter::of_time(run);
     loop {

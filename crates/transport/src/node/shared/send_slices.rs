@@ -5,7 +5,7 @@
 //! slice would not do, because a simulation gives each node a virtual clock.
 
 use std::future::poll_fn;
-use std::mem;
+use std::mem::{self, DropGuard};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use std::task::Poll;
@@ -45,15 +45,6 @@ struct Slice {
     yields_to_skip: AtomicU32,
 }
 
-/// Notices a yield that is dropped before its second poll.
-struct OpenYield<'a>(&'a Slice);
-
-impl Drop for OpenYield<'_> {
-    fn drop(&mut self) {
-        self.0.yields_to_skip.store(SKIPPED_YIELDS, Relaxed);
-    }
-}
-
 impl SendSlices {
     pub(in crate::node) fn new() -> Self {
         Self((0..THREADS_MAX).map(|_| Slice::default()).collect())
@@ -81,7 +72,8 @@ impl SendSlices {
         if slice.yields_to_skip.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
             return;
         }
-        let open = OpenYield(slice);
+        // This notices a yield that is dropped before its second poll.
+        let open = DropGuard::new(slice, |slice| slice.yields_to_skip.store(SKIPPED_YIELDS, Relaxed));
         let mut has_yielded = false;
         poll_fn(|context| {
             if mem::replace(&mut has_yielded, true) {
@@ -91,7 +83,7 @@ impl SendSlices {
             Poll::Pending
         })
         .await;
-        mem::forget(open); // The yield has finished, so the destructor must not count it as dropped.
+        DropGuard::dismiss(open);
         // Other tasks may have used up the new slice, and this one may have moved to another thread.
         self.of_this_thread().calls.store(0, Relaxed);
     }

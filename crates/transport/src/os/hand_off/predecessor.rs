@@ -1,6 +1,7 @@
 //! The sending side of a hand-off.
 
 use std::fmt;
+use std::mem::DropGuard;
 use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
@@ -82,9 +83,10 @@ impl<'a> Predecessor<'a> {
     /// On any [`HandOffError`] the connection is shut down, so that it never has two owners.
     /// [`Predecessor::is_over`] tells whether other links can still be sent.
     pub fn link(&mut self, link: Link, inbound: Inbound, outbound: Outbound) -> Result<(), HandOffError> {
-        let mut link = ShutdownGuard { link, is_accepted: false };
-        self.send_link(&link.link, inbound, outbound)?;
-        link.is_accepted = true;
+        // Unless the successor accepts the link, it is shut down.
+        let link = DropGuard::new(link, |link| link.shutdown());
+        self.send_link(&link, inbound, outbound)?;
+        drop(DropGuard::dismiss(link));
         Ok(())
     }
 
@@ -157,20 +159,6 @@ fn exchange(
     let mut answer = [0; ANSWER_LEN];
     channel.receive(&mut answer)?;
     message::read_answer(answer)
-}
-
-/// Shuts a link down on drop, unless the successor has accepted it.
-struct ShutdownGuard {
-    link: Link,
-    is_accepted: bool,
-}
-
-impl Drop for ShutdownGuard {
-    fn drop(&mut self) {
-        if !self.is_accepted {
-            self.link.shutdown();
-        }
-    }
 }
 
 impl fmt::Debug for Predecessor<'_> {

@@ -9,6 +9,7 @@ mod release;
 mod transfer;
 
 use std::io;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 
 use replink_transport::driver::{Completion, Driver, Registration, Token};
@@ -154,29 +155,19 @@ fn far() -> SocketAddr {
 }
 
 /// Runs `test` with `count` seeds. Every coverage label in `to_meet` must occur in at least one run.
+#[expect(clippy::print_stderr, reason = "prints the seed of a failing test")]
 fn for_seeds(count: u64, to_meet: &[&str], mut test: impl FnMut(&mut World)) {
     let mut met = Coverage::new();
     for seed in 0..count {
         let mut world = World::new(seed);
-        let name = SeedOnPanic(seed);
+        let on_panic = DropGuard::new(seed, |seed| eprintln!("the seed was {seed}"));
         test(&mut world);
-        drop(name);
+        DropGuard::dismiss(on_panic);
         let state = world.network.lock();
         state.trace.coverage().iter().for_each(|(what, times)| *met.entry(what).or_default() += times);
     }
     for what in to_meet {
         assert!(met.contains_key(what), "no seed met {what:?}: {met:#?}");
-    }
-}
-
-struct SeedOnPanic(u64);
-
-impl Drop for SeedOnPanic {
-    #[expect(clippy::print_stderr, reason = "prints the seed of a failing test")]
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("the seed was {}", self.0);
-        }
     }
 }
 

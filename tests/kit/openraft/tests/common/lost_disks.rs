@@ -3,19 +3,13 @@
 use std::assert_matches;
 
 use adapter::EmptyLogError;
-use rand::rngs::Xoshiro256PlusPlus;
-use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use replink_tokio::JoinError;
 use tokio::time::{sleep, timeout};
 
 use super::hosts::StartError;
-use super::seeds::for_each_seed;
 use super::site::{Groups, Site, change_paths, with_site};
 use crate::logs;
 use crate::node::{SECOND, leads};
-
-const SEEDS: u64 = 40;
 
 impl Site {
     /// Stops a founder, adds two voters and writes. Returns another founder that follows, and the stopped
@@ -222,73 +216,5 @@ fn a_wiped_founder_waits_for_a_voter_that_its_partner_has_missed() {
         let (started, third) = tokio::join!(host.try_start(), others);
         assert_matches!(started.err(), Some(StartError::EmptyLog(EmptyLogError::LostLog)));
         site.nodes[2] = Some(third);
-    });
-}
-
-/// One voter is down while the membership changes, and another loses its disk and runs its usual command.
-async fn lose_a_disk(site: &mut Site, groups: Groups, random: &mut Xoshiro256PlusPlus) {
-    let do_join = random.random_bool(0.75);
-    for n in [3, 4] {
-        if do_join {
-            site.join(n).await;
-        } else {
-            site.add_learner(n).await;
-            site.start(n).await;
-        }
-    }
-    site.converge().await;
-
-    // The voters that `stale` will remember. The driving group of two cannot spare a second founder.
-    let [leader, follower, other] = site.founders().await;
-    let (stale, third) = if random.random_bool(0.4) { (leader, other) } else { (other, leader) };
-    let wiped = *[3, 4, if groups == Groups::One { follower } else { 3 }].choose(random).unwrap();
-    site.set_voters(&[stale, third, if random.random_bool(0.8) { wiped } else { follower }]).await;
-    site.converge().await;
-    site.stop(stale).await;
-    // Five voters have a majority without the stale one and the wiped one.
-    site.set_voters(&[0, 1, 2, 3, 4]).await;
-    site.converge().await;
-    site.wipe(wiped).await;
-    match random.random_range(0..3) {
-        0 => site.demote(wiped).await,
-        // The manual forbids a removed node's ID, and the guard against it does not cover a deposed leader.
-        1 if groups == Groups::Two || stale != leader => site.leave_group(wiped).await,
-        _ => {}
-    }
-    if random.random_bool(0.7) {
-        site.restart_leader().await;
-    }
-    if random.random_bool(0.7) {
-        site.depose_roster_leader().await;
-    }
-
-    site.hosts[wiped].patience = 8 * SECOND;
-    let has_stale_contact = random.random_bool(0.3);
-    let contact = site.hosts[if has_stale_contact { stale } else { third }].n;
-    site.hosts[wiped].contact = do_join.then_some(contact).filter(|_| wiped >= 3);
-    if has_stale_contact {
-        change_paths(turmoil::partition, &[wiped, stale]);
-        site.start(stale).await;
-        let started = site.try_start(wiped).await;
-        assert!(started.is_err(), "a replica without a majority has let an empty log in");
-        change_paths(turmoil::repair, &[wiped, stale]);
-    } else {
-        // Whether it starts does not matter, so long as `stale` acknowledges no write.
-        let _ = site.return_beside(wiped, stale).await;
-    }
-
-    site.hosts[wiped].patience = 30 * SECOND;
-    site.join_with_new_id(wiped).await;
-    site.promote(wiped).await;
-}
-
-#[test]
-fn the_history_is_linearizable_under_random_faults_with_lost_disks() {
-    for_each_seed(SEEDS, |seed| {
-        let groups = if seed.is_multiple_of(2) { Groups::One } else { Groups::Two };
-        with_site(3, groups, async move |site| {
-            lose_a_disk(site, groups, &mut Xoshiro256PlusPlus::seed_from_u64(seed)).await;
-        });
-        Ok(())
     });
 }

@@ -3,10 +3,10 @@
 //!
 //! Each test binary says what `openraft`, `adapter` and `crate::version` are.
 
+mod combined_faults;
 mod empty_log;
 mod existing_log;
 mod followers;
-mod founders;
 mod groups;
 mod hosts;
 mod joins;

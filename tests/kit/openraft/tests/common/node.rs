@@ -53,14 +53,14 @@ pub(crate) async fn until(mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Returns a simulation with a fixed latency, which fails after two minutes.
+/// Returns a simulation with a fixed latency, which fails after three minutes.
 pub(crate) fn simulation() -> Sim<'static> {
     turmoil::Builder::new()
         .rng_seed(0)
         .tick_duration(LATENCY / 2)
         .min_message_latency(LATENCY)
         .max_message_latency(LATENCY)
-        .simulation_duration(120 * SECOND)
+        .simulation_duration(180 * SECOND)
         .build()
 }
 

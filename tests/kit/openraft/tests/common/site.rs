@@ -34,10 +34,7 @@ pub(super) fn with_site(founders: u8, groups: Groups, test: impl AsyncFnOnce(&mu
         let mut started = join_all(site.hosts[..founders.into()].iter().map(Host::start)).await.into_iter();
         site.nodes = std::array::from_fn(|_| started.next());
         sleep(3 * SECOND).await;
-        // A node needs a round trip for each entry, so this is time enough to cut it off in the middle.
-        for _ in 0..10 {
-            site.write().await;
-        }
+        site.write_first_entries().await;
         test(site).await;
     });
 }
@@ -156,6 +153,13 @@ impl Site {
         while !self.write_at(self.leader().await).await {}
     }
 
+    /// A node needs a round trip for each entry, so these leave time to cut it off while it catches up.
+    pub(super) async fn write_first_entries(&mut self) {
+        for _ in 0..10 {
+            self.write().await;
+        }
+    }
+
     /// Writes, and waits until every running node has applied the same list. Returns that list.
     pub(super) async fn converge(&mut self) -> Vec<String> {
         self.write().await;
@@ -247,15 +251,19 @@ impl Site {
     pub(super) async fn remove(&mut self, n: usize) {
         self.converge().await;
         self.leave_group(n).await;
-        self.change_roster_group(ChangeMembers::RemoveNodes([self.hosts[n].id].into())).await;
+        let id = self.hosts[n].id;
+        self.change_roster_group(ChangeMembers::RemoveVoters([id].into())).await;
+        self.change_roster_group(ChangeMembers::RemoveNodes([id].into())).await;
         self.converge().await;
     }
 
     /// Replaces the node `n` as the manual says.
     pub(super) async fn join_with_new_id(&mut self, n: usize) {
         if self.nodes[n].is_some() {
-            self.wipe(n).await;
+            self.stop(n).await;
         }
+        // A start that has failed in the second group may have stored entries of the first.
+        self.hosts[n].wipe();
         self.remove(n).await;
         self.hosts[n].id = node_id(7);
         self.join(n).await;

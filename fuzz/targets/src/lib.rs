@@ -15,6 +15,7 @@ pub mod aegis;
 pub mod config;
 pub mod dialer;
 pub mod dialing;
+pub mod empty_log;
 pub mod exchange;
 pub mod feed;
 pub mod frame_parse;

@@ -29,7 +29,7 @@ const LEN_MAX: usize = 2048;
 
 type Target = (&'static str, fn(&[u8]));
 
-const TARGETS: [Target; 14] = [
+const TARGETS: [Target; 15] = [
     ("frame_parse", |input| _ = replink_fuzz::frame_parse::run(input)),
     ("acceptor", |input| _ = replink_fuzz::acceptor::run(input)),
     ("dialer", |input| _ = replink_fuzz::dialer::run(input)),
@@ -44,6 +44,7 @@ const TARGETS: [Target; 14] = [
     ("introduction", |input| _ = replink_fuzz::introduction::run(input)),
     ("live", |input| _ = replink_fuzz::live::run(input)),
     ("typed_arrays", |input| _ = replink_fuzz::typed_arrays::run(input)),
+    ("empty_log", |input| _ = replink_fuzz::empty_log::run(input)),
 ];
 
 #[test]

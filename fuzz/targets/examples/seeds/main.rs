@@ -10,6 +10,7 @@ use replink_tests::vectors::unhex;
 use serde_json::Value;
 
 mod config;
+mod empty_log;
 mod exchange;
 mod inbound;
 mod introduction;
@@ -31,7 +32,7 @@ fn main() {
 }
 
 /// Returns the name and seeds of every target.
-pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 14] {
+pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 15] {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let vectors: Vec<Value> = ["handshake_v1.json", "handshake_v2.json"]
         .iter()
@@ -56,6 +57,7 @@ pub fn seeds() -> [(&'static str, Vec<Vec<u8>>); 14] {
         ("introduction", introduction::seeds()),
         ("live", live::seeds()),
         ("typed_arrays", typed_arrays::seeds()),
+        ("empty_log", empty_log::seeds()),
     ]
 }
 

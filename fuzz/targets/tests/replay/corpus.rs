@@ -51,4 +51,5 @@ reaches! {
     introduction: requests replies malformed answered bad_frames bad_records late_rejects cut unsealed;
     live: frames graceful retired violations silent unanswered lost write_errors survived renewed renewals reconnections discards;
     typed_arrays: unchanged malformed compared;
+    empty_log: questions defaults refused answers agreements disagreements;
 }

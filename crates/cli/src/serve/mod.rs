@@ -31,9 +31,6 @@ use reload::ConfigurationFile;
 /// The exit code when the replica port or the metrics port cannot be bound.
 const CANNOT_LISTEN: u8 = 3;
 
-/// Each shard polls again at once, so short polls cost little, and keep a stream from holding up other links.
-const POLL_BYTES: usize = 256 * 1024;
-
 pub(crate) fn run(options: &ServeOptions) -> ExitCode {
     // Install the handlers first: no signal may be missed, and an early SIGHUP must not kill the process.
     // `Signals` unblocks SIGHUP, which the reloader then checks.
@@ -81,7 +78,6 @@ fn serve(
     };
     // A backlog of acknowledgements moves from a link to its successor, so a peer's links must share a shard.
     let node_options = NodeOptions::new(replica).commands(command_policy()).placement(Placement::ByPeer);
-    let node_options = node_options.poll_bytes(POLL_BYTES);
     let node = match Node::bind(config, node_options) {
         Ok(node) => node,
         Err(error @ BindError::Listen { .. }) => {

@@ -96,7 +96,7 @@ fn a_poll_exceeds_the_limit_by_at_most_one_operation() {
 }
 
 #[test]
-fn there_is_no_limit_by_default() {
+fn by_default_a_server_with_a_tick_gets_more() {
     let peaks = measure_stream(&mut linked(None, |_| {}));
     assert!(peaks.written > 2048 * KIB && peaks.read > 1024 * KIB, "{peaks:?}");
 }

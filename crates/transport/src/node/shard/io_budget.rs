@@ -8,11 +8,16 @@
 /// longer one.
 pub(super) const RECEIVES_PER_POLL: u32 = 64;
 
+/// What a short poll reads, and what it writes.
+const SHORT_POLL_BYTES: usize = 256 * 1024;
+
 /// What the present poll may still read and write.
 pub(super) struct IoBudget {
-    /// [`NodeOptions::poll_bytes`](crate::NodeOptions::poll_bytes), or a number that no poll reaches. It is
-    /// never zero, so each poll may start an operation in each direction.
+    /// This is never zero, so each poll may start an operation in each direction.
     bytes_max: usize,
+    /// Whether `bytes_max` is [`NodeOptions::poll_bytes`](crate::NodeOptions::poll_bytes), which no absence
+    /// extends.
+    pub(super) is_fixed: bool,
     receives_left: u32,
     read_left: usize,
     write_left: usize,
@@ -22,18 +27,26 @@ pub(super) struct IoBudget {
 
 impl IoBudget {
     pub(super) fn new(poll_bytes: Option<usize>) -> Self {
-        let bytes_max = poll_bytes.unwrap_or(usize::MAX).max(1);
-        Self { bytes_max, receives_left: 0, read_left: bytes_max, write_left: bytes_max, used_up_at: None }
-    }
-
-    /// Returns whether the embedder has set a limit in bytes.
-    pub(super) fn limits_bytes(&self) -> bool {
-        self.bytes_max != usize::MAX
+        let bytes_max = poll_bytes.unwrap_or(SHORT_POLL_BYTES).max(1);
+        let is_fixed = poll_bytes.is_some();
+        Self {
+            bytes_max,
+            is_fixed,
+            receives_left: 0,
+            read_left: bytes_max,
+            write_left: bytes_max,
+            used_up_at: None,
+        }
     }
 
     #[inline]
     pub(super) fn begin_reading(&mut self) {
         self.receives_left = RECEIVES_PER_POLL;
+        self.renew_read_bytes();
+    }
+
+    #[inline]
+    pub(super) fn renew_read_bytes(&mut self) {
         self.read_left = self.bytes_max;
     }
 

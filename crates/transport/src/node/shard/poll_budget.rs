@@ -1,9 +1,10 @@
 //! [`PollBudget`]: divides a shard's time between the embedder's frames and the shard's own work.
 //!
-//! A poll delivers frames for one *slice*. An embedder that polls again at once loses nothing by that. One
-//! that polls once in each tick would use only a slice of that tick, and fall behind. So an *absence*, the
-//! time for which the embedder leaves frames waiting, earns its next poll more slices. The shard does its own
-//! work between them.
+//! A *short* poll moves the bytes of one [`IoBudget`](super::IoBudget), and delivers frames for one *slice*.
+//! An embedder that polls again at once loses nothing by that. One that polls once in each tick would use
+//! only a part of that tick, and fall behind. So an *absence*, the time for which the embedder leaves work
+//! waiting, earns longer polls: [`Credit`] gives them more bytes, and [`Growth`] more slices. The shard does
+//! its own work between the slices.
 //!
 //! This is the one place where the node guesses what its server does. "The length of a poll" in the
 //! documentation of `Events::next` has the effects.
@@ -18,12 +19,19 @@ const SLICE: Duration = Duration::from_millis(20);
 /// can go to frames.
 const CATCH_UP_FACTOR: u32 = 10;
 
+/// An absence earns this many times its length as [`Credit`]. The last poll of that credit and the short one
+/// after it each cost an absence, so this too leaves the shard nine tenths of the time.
+const CREDIT_FACTOR: u32 = 2 * CATCH_UP_FACTOR;
+
 /// The longest that any poll delivers frames. An overloaded embedder must still get to its own timers.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 /// The longest absence that the manual allows. If an absence is shorter than the usual one by more than this,
 /// the usual one was a stall.
 const ABSENCE_MAX: Duration = Duration::from_millis(600);
+
+/// A shorter absence earns no credit. Short polls at this interval still carry 20 Gbit/s.
+const ABSENCE_MIN: Duration = Duration::from_micros(100);
 
 /// The most frames between two readings of the clock.
 const STRIDE_MAX: u8 = 16;
@@ -38,7 +46,54 @@ pub(super) struct PollBudget {
     /// Since when the embedder is behind, or the shard has not read ahead if that is later. `None` while the
     /// embedder keeps up.
     unattended_since: Option<Instant>,
+    credit: Credit,
     growth: Growth,
+}
+
+/// The time for which polls may go on beyond their bytes.
+///
+/// Only the absence after a short poll earns it. An embedder that reads or stores its frames between the
+/// polls would otherwise earn more with each long one.
+struct Credit {
+    /// What this poll has for writing, and again for reading, so that neither starves the other.
+    granted: Duration,
+    /// What remains for the next poll.
+    left: Duration,
+    /// When the present direction will have used up `granted`. `None` until it has used up its bytes.
+    until: Option<Instant>,
+    /// When a poll without credit has left work.
+    absent_since: Option<Instant>,
+    /// The longest of the recent absences. The next one counts for no more than this, so a single preemption
+    /// earns nothing.
+    peak_absence: Duration,
+}
+
+impl Credit {
+    /// The first absences count in full, so that a server with a tick need not lose one more tick.
+    const NEW: Self = Self {
+        granted: Duration::ZERO,
+        left: Duration::ZERO,
+        until: None,
+        absent_since: None,
+        peak_absence: ABSENCE_MAX,
+    };
+
+    #[cold]
+    fn earn(&mut self, absence: Duration) {
+        let repeated = absence.min(self.peak_absence);
+        // The peak halves in about ten short polls.
+        self.peak_absence = absence.max(self.peak_absence * 15 / 16);
+        if repeated >= ABSENCE_MIN {
+            self.left = (repeated * CREDIT_FACTOR).min(CATCH_UP_MAX);
+        }
+    }
+
+    /// Returns whether the present direction has time left at `now`.
+    fn spend(&mut self, now: Instant) -> bool {
+        let until = *self.until.get_or_insert(now + self.granted);
+        self.left = self.left.min(until.saturating_duration_since(now));
+        now < until
+    }
 }
 
 /// How long the polls of the present backlog may last.
@@ -47,10 +102,12 @@ pub(super) struct PollBudget {
 /// after a longer poll, and would earn ever longer ones. So the polls grow step by step, and start again from
 /// one slice whenever the absence has grown with them.
 ///
-/// A single stall looks the same, so nothing that an absence has shown may last. A smaller step back would
-/// not do: only a poll of one slice corrects a `usual_absence` that was itself a short stall. Until then,
-/// the batches of an embedder that stores its frames double, until storing one takes up to three times that
-/// stall.
+/// The absence also grows if the embedder merely stalls once, and the shard cannot tell the two apart. So
+/// after starting again, the polls may grow as before.
+///
+/// They go all the way back to one slice, because only the absence after such a poll measures `usual_absence`
+/// anew. That value is too high if it was measured during a stall. Until it is corrected, the batches of an
+/// embedder that stores its frames double, until storing one takes up to three times as long as that stall.
 struct Growth {
     /// The most that an absence can earn now.
     limit: Duration,
@@ -107,6 +164,7 @@ impl PollBudget {
             stride: 1,
             state: PollState::Finished,
             unattended_since: None,
+            credit: Credit::NEW,
             growth: Growth::NEW,
         }
     }
@@ -139,7 +197,7 @@ impl PollBudget {
         }
     }
 
-    /// Makes the absence that has just ended earn nothing.
+    /// Makes the absence that has just ended earn no slices.
     pub(super) fn forget_absence(&mut self) {
         if let PollState::Back { absence } = &mut self.state {
             *absence = Duration::ZERO;
@@ -150,6 +208,35 @@ impl PollBudget {
     fn catch_up(&mut self, absence: Duration, now: Instant) -> PollState {
         // Each slice runs a little over, which must not cost the poll its last one.
         PollState::CatchingUp { until: now + self.growth.grant(absence) + SLICE / 2 }
+    }
+
+    /// Starts the writes of a poll. It calls `clock` only after a short poll that has left work.
+    #[inline]
+    pub(super) fn begin_writing(&mut self, clock: impl FnOnce() -> Instant) {
+        if let Some(since) = self.credit.absent_since.take() {
+            self.credit.earn(clock().saturating_duration_since(since));
+        }
+        self.credit.granted = self.credit.left;
+        self.credit.until = None;
+    }
+
+    #[inline]
+    pub(super) fn begin_reading(&mut self) {
+        self.credit.until = None;
+    }
+
+    /// Returns whether a poll that has used up its bytes in one direction gets as many again.
+    pub(super) fn take_more_bytes(&mut self, now: Instant) -> bool {
+        // A poll of several slices goes on too. If it ended for its bytes, `Growth` would take that for the
+        // end of the backlog.
+        let has_slices =
+            matches!(self.state, PollState::CatchingUp { .. }) && self.growth.granted >= SLICE * 2;
+        self.credit.spend(now) || has_slices
+    }
+
+    /// Records that the poll has used up its bytes, and that the next one is due at once.
+    pub(super) fn leave_work(&mut self, now: Instant) {
+        self.credit.absent_since = self.credit.granted.is_zero().then_some(now);
     }
 
     #[inline]
@@ -317,6 +404,42 @@ mod tests {
         let mut stall = Some(500);
         let absence = |slices| 10 * slices + stall.take().unwrap_or(0);
         assert_eq!(slices_of_polls(absence, 0), [1, 2, 4, 8, 16, 32, 50, 50]);
+    }
+
+    /// Returns the writes of endless polls, each of which follows an absence of `absence(poll, last_writes)`
+    /// microseconds. A write takes 1 ms, and uses up the bytes of a poll.
+    fn writes_of_polls<const N: usize>(absence: impl Fn(usize, u64) -> u64) -> [u64; N] {
+        let (mut budget, mut now, mut writes) = (PollBudget::new(), Instant::now(), 1);
+        budget.credit.peak_absence = Duration::ZERO;
+        budget.leave_work(now);
+        std::array::from_fn(|poll| {
+            now += Duration::from_micros(absence(poll, writes));
+            budget.begin_writing(|| now);
+            writes = 1;
+            while budget.take_more_bytes(now) {
+                now += Duration::from_millis(1);
+                writes += 1;
+            }
+            budget.leave_work(now);
+            writes
+        })
+    }
+
+    #[test]
+    fn a_brief_or_a_single_absence_earns_no_bytes() {
+        assert_eq!(writes_of_polls(|_, _| 99), [1; 6]);
+        assert_eq!(writes_of_polls(|poll, _| if poll == 2 { 50_000 } else { 5 }), [1; 6]);
+    }
+
+    #[test]
+    fn a_repeated_absence_earns_twenty_times_its_length() {
+        assert_eq!(writes_of_polls(|_, _| 1000), [1, 21, 1, 21, 1, 21]);
+        assert_eq!(writes_of_polls(|poll, _| if poll % 2 == 0 { 1000 } else { 0 }), [1, 1, 20, 1, 21, 1]);
+    }
+
+    #[test]
+    fn work_on_the_bytes_of_a_long_poll_earns_no_longer_one() {
+        assert_eq!(writes_of_polls(|_, writes| 200 * writes), [1, 5, 1, 5, 1, 5]);
     }
 
     #[test]

@@ -27,19 +27,19 @@ pub fn time_until<D: Driver>(shard: &Shard<D>, deadline: Instant) -> Duration {
 }
 
 /// Tells `shard` that its server has asked for the next poll. Whatever the runtime does until that poll earns
-/// it no further time.
+/// it no further time for frames.
 #[inline]
 pub fn end_absence<D: Driver>(shard: &mut Shard<D>) {
     shard.time_budget.end_absence(|| shard.driver.now());
 }
 
-/// Tells `shard` that the time before [`end_absence`] earns it nothing either, because its server has spent
-/// that time on another shard.
+/// Tells `shard` that the time before [`end_absence`] earns it no time for frames either, because its server
+/// has spent that time on another shard.
 pub fn forget_absence<D: Driver>(shard: &mut Shard<D>) {
     shard.time_budget.forget_absence();
 }
 
-/// Returns whether the last poll of `shard` has reached `NodeOptions::poll_bytes`, in either direction.
+/// Returns whether the last poll of `shard` has ended at its limit in bytes, in either direction.
 #[inline]
 pub fn has_reached_poll_bytes<D: Driver>(shard: &Shard<D>) -> bool {
     shard.io_budget.has_read_its_bytes() || shard.io_budget.has_written_its_bytes()

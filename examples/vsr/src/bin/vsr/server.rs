@@ -44,8 +44,7 @@ pub(crate) fn run(
         let _ = report::authenticated(peer);
         usize::from(peer.lane)
     }));
-    // Short polls keep a stream from holding up other links. They suit only a loop that polls again at once.
-    let options = NodeOptions::new(id).poll_bytes(256 * 1024).placement(placement);
+    let options = NodeOptions::new(id).placement(placement);
     let node = match listener {
         Some(listener) => Node::with_listener(config, options, listener)?,
         None => Node::bind(config, options)?,

@@ -30,6 +30,16 @@ impl<K: Ord + Copy, V> Line<K, V> {
         self.slots[self.find(key).ok()?].1.as_ref()
     }
 
+    pub(super) fn get_mut(&mut self, key: K) -> Option<&mut V> {
+        let index = self.find(key).ok()?;
+        self.slots[index].1.as_mut()
+    }
+
+    #[inline]
+    pub(super) fn last_mut(&mut self) -> Option<(K, &mut V)> {
+        self.slots.back_mut().and_then(|(key, value)| Some((*key, value.as_mut()?)))
+    }
+
     /// Returns the entries after `last`, or all of them if that is `None`.
     pub(super) fn after(&self, last: Option<K>) -> impl Iterator<Item = (K, &V)> {
         self.slots.range(self.end_of(last)..).filter_map(|(key, value)| Some((*key, value.as_ref()?)))

@@ -24,6 +24,50 @@ impl Pack {
     pub(super) fn cost(&self) -> u64 {
         wire::cost_of_messages(self.body.len(), self.messages)
     }
+
+    #[inline]
+    fn push(&mut self, payload: &[u8]) {
+        self.body.extend_from_slice(&wire::prefix(Kind::Message, payload.len()));
+        self.body.extend_from_slice(payload);
+        self.messages += 1;
+    }
+
+    /// Turns the pack into single messages again.
+    pub(super) fn into_items(self) -> impl Iterator<Item = Item> {
+        let mut body = Bytes::from(self.body);
+        (0..self.messages).map(move |_| Item::message(wire::unpack_message(&mut body)))
+    }
+}
+
+/// Small messages that were accepted one after another, while an earlier sender was still waiting. They join
+/// the packs when it is their turn.
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub(super) pack: Pack,
+    len_max: usize,
+    pool: BufferPool,
+}
+
+impl Batch {
+    /// Creates a batch with one message, which must fit in a pack of `len_max` bytes. Its buffer has `room`
+    /// bytes, if that is more, and never grows.
+    pub(super) fn new(payload: &[u8], room: usize, len_max: usize, pool: &BufferPool) -> Self {
+        let len = (wire::PREFIX_SIZE + payload.len()).max(room.min(len_max));
+        let mut pack = Pack { body: Vec::with_capacity(len), messages: 0 };
+        pack.push(payload);
+        Self { pack, len_max, pool: pool.clone() }
+    }
+
+    /// Appends a message, unless the buffer is full.
+    #[inline]
+    pub(super) fn try_push(&mut self, payload: &[u8]) -> bool {
+        let body = &self.pack.body;
+        let fits = body.len() + wire::PREFIX_SIZE + payload.len() <= body.capacity().min(self.len_max);
+        if fits {
+            self.pack.push(payload);
+        }
+        fits
+    }
 }
 
 #[derive(Debug, Default)]
@@ -56,11 +100,20 @@ impl Packs {
         if self.open.body.len() + len > self.open.body.capacity().min(len_max) {
             self.make_room(len, len_max, pool);
         }
-        self.open.body.extend_from_slice(&wire::prefix(Kind::Message, payload.len()));
-        self.open.body.extend_from_slice(payload);
-        self.open.messages += 1;
+        self.open.push(payload);
         self.messages += 1;
         cost_of(payload.len())
+    }
+
+    /// Appends the messages of a batch. Returns their cost.
+    pub(super) fn append(&mut self, Batch { pack, len_max, pool }: &Batch) -> u64 {
+        if self.open.body.len() + pack.body.len() > self.open.body.capacity().min(*len_max) {
+            self.make_room(pack.body.len(), *len_max, pool);
+        }
+        self.open.body.extend_from_slice(&pack.body);
+        self.open.messages += pack.messages;
+        self.messages += pack.messages;
+        pack.cost()
     }
 
     fn make_room(&mut self, len: usize, len_max: usize, pool: &BufferPool) {
@@ -106,10 +159,7 @@ impl Packs {
 
     /// Turns the packs into single messages again.
     pub(super) fn into_items(self) -> impl Iterator<Item = Item> {
-        self.full.into_iter().chain([self.open]).flat_map(|pack| {
-            let mut body = Bytes::from(pack.body);
-            (0..pack.messages).map(move |_| Item::message(wire::unpack_message(&mut body)))
-        })
+        self.full.into_iter().chain([self.open]).flat_map(Pack::into_items)
     }
 
     pub(super) fn cost(&self) -> u64 {

@@ -207,3 +207,28 @@ fn loop_of_successful_sends_lets_other_tasks_run() {
         assert_ascending(&arrivals(&mut incoming, MESSAGES).await);
     });
 }
+
+#[test]
+fn crowd_keeps_its_order_and_is_not_woken_for_each_message() {
+    const TASKS: usize = 2000;
+    const MESSAGES: usize = 50 * TASKS;
+    run(|| async {
+        let [(a, _a), (_b, mut incoming)] = introduced(|options| options).await;
+        let (next, runs) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        for _ in 0..TASKS {
+            let (a, next, runs) = (a.clone(), Arc::clone(&next), Arc::clone(&runs));
+            let mut sending = Box::pin(async move {
+                while let number @ ..MESSAGES = next.fetch_add(1, Ordering::Relaxed) {
+                    a.send(B, &numbered(number, 100)).await.unwrap();
+                }
+            });
+            tokio::spawn(std::future::poll_fn(move |context| {
+                runs.fetch_add(1, Ordering::Relaxed);
+                sending.poll_unpin(context)
+            }));
+        }
+        assert_ascending(&arrivals(&mut incoming, MESSAGES).await);
+        let runs = runs.load(Ordering::Relaxed);
+        assert!(runs < MESSAGES / 3, "the senders ran {runs} times");
+    });
+}

@@ -2,9 +2,7 @@
 
 use std::collections::VecDeque;
 
-use rustc_hash::FxHashMap;
-
-use super::token::Token;
+use super::token::TokenMap;
 
 /// The number of entries for which a collection keeps its memory. Steady traffic needs no more, so it never
 /// reallocates.
@@ -25,7 +23,7 @@ pub(crate) fn shrink_deque<T>(deque: &mut VecDeque<T>) {
 
 /// Call this after removing an entry.
 #[inline]
-pub(crate) fn shrink_table<T>(table: &mut FxHashMap<Token, T>) {
+pub(crate) fn shrink_table<T>(table: &mut TokenMap<T>) {
     if is_oversized(table.len(), table.capacity()) {
         table.shrink_to(RETAINED);
     }
@@ -36,12 +34,13 @@ mod tests {
     use replink_frame::ReplicaId;
 
     use super::*;
+    use crate::internals::base::Token;
 
     #[test]
     fn memory_returns_once_a_burst_is_over() {
         let tokens = (0..60_000).map(|index| Token::new(index, ReplicaId(0)));
         let mut deque: VecDeque<_> = tokens.clone().collect();
-        let mut table: FxHashMap<_, _> = tokens.map(|token| (token, token.number())).collect();
+        let mut table: TokenMap<_> = tokens.map(|token| (token, token.number())).collect();
         while let Some(token) = deque.pop_front() {
             table.remove(&token);
             shrink_deque(&mut deque);

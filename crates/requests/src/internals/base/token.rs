@@ -1,8 +1,11 @@
 //! [`Token`]: the name of something that the application waits for.
 
+use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
 use std::num::NonZeroU64;
 
 use replink_frame::ReplicaId;
+use rustc_hash::FxBuildHasher;
 
 /// Identifies something that the application can wait for: a request in either direction, or a place in a
 /// wait queue.
@@ -34,5 +37,33 @@ impl Token {
     #[inline]
     pub fn peer(self) -> ReplicaId {
         ReplicaId(self.0.get().to_le_bytes()[0])
+    }
+}
+
+/// A hash table that keeps the entries of consecutive tokens next to each other.
+///
+/// Requests mostly begin and end in the order of their tokens, so the CPU can fetch their entries ahead. With
+/// thousands of requests in flight, an ordinary hash makes every lookup miss the cache.
+pub type TokenMap<V> = HashMap<Token, V, BuildHasherDefault<TokenHasher>>;
+
+/// The hasher of a [`TokenMap`].
+#[derive(Debug, Default)]
+pub struct TokenHasher(u64);
+
+impl Hasher for TokenHasher {
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("a token is hashed as one number")
+    }
+
+    #[inline]
+    fn write_u64(&mut self, number: u64) {
+        self.0 = number;
+    }
+
+    /// The table takes an entry's position from the lowest bits, and tells neighbours apart by the highest
+    /// seven. Every other position stays free, which keeps searches short.
+    #[inline]
+    fn finish(&self) -> u64 {
+        FxBuildHasher.hash_one(self.0) << 57 | (self.0 >> 8) << 1
     }
 }

@@ -5,9 +5,8 @@ use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rustc_hash::FxHashMap;
 
-use crate::internals::base::{Token, shrink_table};
+use crate::internals::base::{Token, TokenMap, shrink_table};
 use crate::internals::context::Context;
 use crate::internals::lanes::{Destination, Lanes, Waiter};
 use crate::internals::recv::Window;
@@ -111,8 +110,8 @@ struct Writer {
 /// Each stream has the token of its request, and stays until the application closes it.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
-    readers: FxHashMap<Token, Reader>,
-    writers: FxHashMap<Token, Writer>,
+    readers: TokenMap<Reader>,
+    writers: TokenMap<Writer>,
     /// The streams that belong to the peer's requests: readers of bodies, and writers of replies.
     served: BTreeMap<WireId, Token>,
     /// The sum of [`Reader::growth`].

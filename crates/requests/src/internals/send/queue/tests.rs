@@ -96,3 +96,28 @@ fn a_flush_does_not_visit_the_notified_senders_again() {
         assert!((SENDERS..=4 * SENDERS).contains(&visits), "{visits} visits with pauses of {pause:?}");
     }
 }
+
+/// A sender that has returned from its wait sends as much as it may, and then waits again.
+#[test]
+fn the_bursts_of_a_crowd_stay_within_their_bound() {
+    const PAYLOAD: [u8; 36] = [0; 36];
+    let (cost, pool) = (cost_of(PAYLOAD.len()), BufferPool::default());
+    for senders in [10, 1000, 2500] {
+        let mut cx = Context::new(Box::new(IdleNode), Options::default(), 0, 0);
+        let mut queue = Queue::default();
+        for _ in 0..senders {
+            queue.wait(cx.new_token(PEER), cost);
+        }
+        queue.advance(LIMITS, &mut Vec::new(), PEER, &mut cx, Instant::now());
+        while let Some(token) = cx.pop_ready() {
+            assert!(queue.try_pack_in_place(token, &PAYLOAD, 1 << 16, &pool));
+            while queue.try_pack_behind(&PAYLOAD, true, 1 << 16, &pool, || cx.new_token(PEER)) {}
+            queue.wait(cx.new_token(PEER), cost);
+        }
+        queue.check_invariants();
+        let (count, accepted) = queue.accepted();
+        assert!(count > 5 * senders, "{senders} senders have sent only {count} messages");
+        let bursts = BURSTS_MAX.min(senders as u64 * (BURST_MAX + cost));
+        assert!(accepted <= WAIT_THRESHOLD + bursts, "{senders} senders have queued {accepted}");
+    }
+}

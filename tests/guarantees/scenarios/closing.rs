@@ -151,6 +151,21 @@ pub(crate) async fn a_close_lasts_while_the_peer_takes_the_queue(stage: &Stage) 
     zip(check(false), check(true)).await;
 }
 
+/// With the system's buffers, the socket takes no further write for longer than `heartbeat_timeout`.
+pub(crate) async fn a_close_lasts_while_a_peer_that_has_left_empties_the_socket(stage: &Stage) {
+    let (link, peer) = stage.link(&stage.heartbeats(50, 3000), Habits::STALLED).await;
+    let inbox = Inbox::start(stage, link.receiver);
+    let stream = Stream::stalled(stage, &link.sender, 0).await;
+    peer.act(Act::Leave(SHUTDOWN));
+    peer.adopt(Habits { work: stage.time(300), ..Habits::HEALTHY });
+    stage.pause(4500).await;
+    peer.adopt(Habits::HEALTHY);
+    let accepted = stream.refused().await;
+    expect_answer(stage, &inbox).await;
+    goodbye_at(stage, &peer).await;
+    assert_same(&peer.seen().frames, &frames(accepted, BULK));
+}
+
 pub(crate) async fn a_close_lasts_while_the_server_takes_its_backlog(stage: &Stage) {
     let (mut link, peer) = stage.link(&stage.heartbeats(50, 400), Habits::HEALTHY).await;
     peer.send_all(&frames(12, 100));
@@ -216,13 +231,21 @@ pub(crate) async fn a_close_ends_a_waiting_send_although_the_peer_does_not_read(
 }
 
 pub(crate) async fn a_peer_that_leaves_and_does_not_read_ends_the_link_and_a_waiting_send(stage: &Stage) {
+    end_after_a_peer_leaves_without_reading(stage).await;
+}
+
+pub(crate) async fn an_answer_that_leaves_frames_unsent_is_no_clean_end(stage: &Stage) {
+    assert_eq!(end_after_a_peer_leaves_without_reading(stage).await, End::TimedOut);
+}
+
+async fn end_after_a_peer_leaves_without_reading(stage: &Stage) -> End {
     let (link, peer) = stage.link(&stage.heartbeats(50, 400).and_link(TIGHT), Habits::STALLED).await;
     let inbox = Inbox::start(stage, link.receiver);
     let stream = Stream::stalled(stage, &link.sender, 0).await;
     inbox.assert_open();
     peer.act(Act::Leave(SHUTDOWN));
     stream.refused().await;
-    assert_eq!(inbox.end(stage).await, End::Left(SHUTDOWN));
+    inbox.end(stage).await
 }
 
 pub(crate) async fn frames_that_arrived_in_time_outlast_the_deadline_of_a_close(stage: &Stage) {

@@ -255,22 +255,12 @@ impl Ledger {
     }
 
     /// Checks that a link which has closed for a shutdown or a removal is reported as `Ended` only if the
-    /// `receiver` has all of its frames (D-14).
-    pub(super) fn check_complete_close(
-        &self,
-        key: Key,
-        receiver: Option<(ProcessId, ReplicaId)>,
-        reason: DownReason,
-    ) -> Result<(), Broken> {
+    /// peer has all of its frames (D-14).
+    pub(super) fn check_complete_close(&self, key: Key, reason: DownReason) -> Result<(), Broken> {
         let DownReason::Ended(GoodbyeReason::SHUTDOWN | GoodbyeReason::OPERATOR) = reason else {
             return Ok(());
         };
         let Some(record) = self.links.get(&key).filter(|record| !record.is_weak) else { return Ok(()) };
-        // A goodbye that has crossed the sender's looks like an answer.
-        let has_crossed = receiver.is_some_and(|receiver| self.causes.may_have_said_goodbye(receiver));
-        if has_crossed || self.is_superseded(record.end) {
-            return Ok(());
-        }
         match self.in_flight_from(record.end) {
             0 => Ok(()),
             missing => Err(broken!(
@@ -278,16 +268,6 @@ impl Ledger {
                 "{key:?} was told of a complete close, and {missing} of its frames are missing"
             )),
         }
-    }
-
-    /// Returns whether a newer link has come up on the lane of the connection at `end`, at either of its
-    /// ends.
-    fn is_superseded(&self, end: EndId) -> bool {
-        let mut ends = self.links.iter().filter(|(_, record)| record.end.connection == end.connection);
-        ends.any(|(&(process, _), old)| {
-            self.of(process)
-                .any(|(_, new)| (new.peer, new.lane) == (old.peer, old.lane) && new.before > old.before)
-        })
     }
 
     /// Counts a link that ended because of a retired key. That may happen once per lane and rotation.

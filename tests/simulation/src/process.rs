@@ -580,9 +580,7 @@ impl EventChecker<'_> {
             return Ok(());
         }
         let (this, facts) = ((self.id, state.identity(self.id).replica), state.facts(end, self.since));
-        let receiver = state.given_to(end.peer()).or(state.process_at(end.peer()));
-        let receiver = receiver.map(|peer| (peer, down.peer.replica));
-        ledger.check_complete_close((self.id, down.link), receiver, down.reason)?;
+        ledger.check_complete_close((self.id, down.link), down.reason)?;
         let check = |peer: Option<ProcessId>| {
             let peer = peer.map(|peer| (peer, state.identity(peer).replica));
             ledger.causes.check(this, peer, &down.reason, &facts)

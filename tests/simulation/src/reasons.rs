@@ -99,7 +99,7 @@ impl Causes {
     }
 
     /// Returns whether the process `who` had cause to begin the close of a link.
-    pub(super) fn may_have_said_goodbye(&self, who: (ProcessId, ReplicaId)) -> bool {
+    fn may_have_said_goodbye(&self, who: (ProcessId, ReplicaId)) -> bool {
         let goodbyes = [GoodbyeReason::SHUTDOWN, GoodbyeReason::KEY_RETIRED, GoodbyeReason::OPERATOR];
         goodbyes.into_iter().any(|goodbye| self.has(goodbye, Some(who)))
     }

@@ -8,7 +8,7 @@ use replink_frame::{Command, GoodbyeReason, ReplicaId, Status};
 use replink_handshake::ControlMessage;
 use replink_tests::links::{AUTH, receive, receive_control};
 use replink_tests::nodes::{
-    ClusterFixture, FAST_RECONNECT, Replica, Seen, expect_no_link_timeout, heartbeats, poll_until,
+    ClusterFixture, FAST_RECONNECT, Replica, Seen, connected, expect_no_link_timeout, heartbeats, poll_until,
     poll_while, prepare, start_all,
 };
 use replink_tests::timeouts::with_growing_times;
@@ -80,6 +80,23 @@ fn a_goodbye_that_the_peer_does_not_answer_is_reported_as_a_loss() {
             poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
             assert_eq!(node[0].downs().next().unwrap().reason, DownReason::Lost(Loss::Unanswered));
             assert_eq!(handle.stats().links_ended, [(ReplicaId(0), "unanswered", 1)]);
+        }
+    });
+}
+
+/// No node is polled between the calls, so none has read a goodbye when it sends its own (C-7).
+#[test]
+fn a_goodbye_that_crosses_ours_confirms_nothing() {
+    with_watchdog(|| {
+        let (_fixture, mut nodes) = connected(1, "heartbeat_interval = '0s'\nheartbeat_timeout = '1h'");
+        for node in &nodes {
+            node.handle().shutdown();
+        }
+        poll_until(&mut nodes, "all links are down", |nodes| {
+            nodes.iter().all(|node| node.downs().count() == 2)
+        });
+        for down in nodes.iter().flat_map(Replica::downs) {
+            assert_eq!(down.reason, DownReason::Left(GoodbyeReason::SHUTDOWN));
         }
     });
 }

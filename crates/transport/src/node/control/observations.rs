@@ -13,7 +13,7 @@ use crate::node::shared::Shared;
 use crate::os::driver::Socket;
 use crate::proto::live::drain::{holds_frames, is_host_answering};
 use crate::proto::live::pulse::pings_faster_when_stuck;
-use crate::proto::mesh::{Input, LinkFacts, LinkId, Mesh, MeshSettings};
+use crate::proto::mesh::{Input, InputEnd, LinkFacts, LinkId, Mesh, MeshSettings};
 
 /// Returns what link `id` would lose if it ended now.
 pub(super) fn link_facts<S: Socket>(
@@ -40,6 +40,10 @@ pub(super) fn link_facts<S: Socket>(
             .map(|at| shared.instant(at)),
         has_queued_frames: link.outbound.has_backlog(),
         has_frames_in_socket: holds_frames(link.socket().unacknowledged_bytes()),
+        is_goodbye_unprompted: matches!(
+            link.activity.end(),
+            Some(InputEnd::Goodbye { is_unprompted: true, .. })
+        ),
     }
 }
 

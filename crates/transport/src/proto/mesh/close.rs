@@ -1,6 +1,6 @@
 //! The state of a graceful close (C-3). `live::drain` decides how far its deadline may move.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use replink_frame::GoodbyeReason;
 
@@ -11,6 +11,7 @@ pub(crate) use crate::proto::live::renewal::has_goodbye;
 pub(super) struct GracefulClose {
     /// The reason in this end's goodbye.
     goodbye: GoodbyeReason,
+    began_at: Instant,
     /// When the connection is closed by force.
     deadline: Instant,
     has_replacement: bool,
@@ -25,8 +26,13 @@ pub(super) fn down_reason(goodbye: GoodbyeReason) -> DownReason {
 }
 
 impl GracefulClose {
-    pub(super) fn new(goodbye: GoodbyeReason, deadline: Instant) -> Self {
-        Self { goodbye, deadline, has_replacement: goodbye == GoodbyeReason::SUPERSEDED }
+    pub(super) fn new(goodbye: GoodbyeReason, now: Instant, leave_max: Duration) -> Self {
+        let has_replacement = goodbye == GoodbyeReason::SUPERSEDED;
+        Self { goodbye, began_at: now, deadline: now + leave_max, has_replacement }
+    }
+
+    pub(super) fn began_at(&self) -> Instant {
+        self.began_at
     }
 
     pub(super) fn goodbye(&self) -> GoodbyeReason {

@@ -122,6 +122,10 @@ impl Run {
     fn check_reports(&mut self) {
         let lost = self.pair.reported_losses();
         let [dialer, acceptor] = self.pair.both();
+        // The end of an older link would otherwise count as a report of the next round.
+        self.pair.until("the older links have ended", || {
+            [dialer, acceptor].iter().all(|replica| replica.state().open.len() <= 1)
+        });
         if lost > std::mem::replace(&mut self.lost, lost) {
             self.pair.until("an end reports the gap as a loss", || {
                 dialer.state().losses + acceptor.state().losses > 0

@@ -105,7 +105,13 @@ impl<C: RaftTypeConfig, S: SnapshotBytes<C::SnapshotData>> RaftNetwork<C> for Cl
     ) -> Result<VoteResponse<C::NodeId>, RpcError<C>> {
         let rpc =
             WireVoteRequest { vote: rpc.vote, last_log_id: rpc.last_log_id, leadership_transfer: false };
+        let asked_at = tokio::time::Instant::now();
         let result = self.sender.target.call_urgent(Kind::Vote, &rpc, option.soft_ttl()).await;
+        // After a stall, the response is ready before any timer fires. The rule for empty logs relies on a
+        // campaign that ends in time.
+        if asked_at.elapsed() > option.hard_ttl() {
+            return Err(Unreachable::new(&AnyError::error("the vote has come too late")).into());
+        }
         result.map_err(|error| self.convert(&error, RPCTypes::Vote, &rpc.vote, option.soft_ttl()))
     }
 

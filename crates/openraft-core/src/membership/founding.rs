@@ -88,7 +88,8 @@ impl fmt::Display for Disagreement {
         write!(
             f,
             "replica {peer} lists other founders: it has {theirs}, and this replica {own}; give all founders the same \
-             ids and roles in cluster.nodes, and restart those whose list you have changed; if \
+             ids and roles in cluster.nodes, and restart those whose list you have changed; a \
+             founder whose log has the old list also needs an empty directory; if \
              replica {peer} stays down, restart this one"
         )
     }

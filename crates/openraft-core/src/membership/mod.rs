@@ -21,6 +21,7 @@ pub(crate) use arrival::Arrival;
 pub use empty_log::{Check, Discovery, EmptyLogError};
 pub(crate) use entrance::Entrance;
 pub use founding::{Disagreement, Founders, Founding, PeerLog, Verdict};
+pub use gate::may_hide_campaign;
 pub(crate) use gate::{Gate, JoinGate};
 pub use local_raft::{LocalRaft, Progress, RaftState, Vote};
 pub use members::linkable;

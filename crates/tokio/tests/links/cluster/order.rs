@@ -158,11 +158,35 @@ fn send_that_is_dropped_while_it_waits_is_withdrawn() {
 }
 
 /// More requests than may be in flight to one peer, so that some of them wait.
-const MANY_REQUESTS: usize = 5000;
+const MANY_REQUESTS: usize = 17_000;
 
 fn start_many_requests(cluster: &Cluster) -> Vec<LocalBoxFuture<'static, ()>> {
     let call = |number| cluster.request(B, &numbered(number, 100)).into_future().map(Result::unwrap);
     (0..MANY_REQUESTS).map(call).map(polled_once).collect()
+}
+
+#[test]
+fn requests_beyond_the_limit_wait_for_a_reply_unless_they_are_urgent() {
+    const IN_FLIGHT_MAX: usize = 16_384;
+    run(|| async {
+        let [(a, _a), (_b, mut incoming)] = introduced(|options| options).await;
+        let mut next = async || match incoming.recv().await {
+            Some(Received::Request(request, responder)) => (request, responder),
+            other => panic!("expected a request, but received {other:?}"),
+        };
+        let call = |number| a.request(B, &numbered(number, 8)).timeout(Duration::from_mins(10));
+        let _calls: Vec<_> =
+            (0..=IN_FLIGHT_MAX).map(|number| polled_once(call(number).into_future())).collect();
+        let mut unanswered = Vec::new();
+        for _ in 0..IN_FLIGHT_MAX {
+            unanswered.push(next().await.1);
+        }
+        let _urgent = polled_once(call(0).urgent().into_future());
+        let (urgent, responder) = next().await;
+        assert_eq!(urgent, numbered(0, 8));
+        drop((responder, unanswered.pop()));
+        assert_eq!(next().await.0, numbered(IN_FLIGHT_MAX, 8));
+    });
 }
 
 #[test]

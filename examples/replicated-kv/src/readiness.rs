@@ -165,7 +165,7 @@ impl ReadIndexes {
     /// Fails unless a replica that has `applied` this entry has applied a read index that still counts.
     fn check(&self, applied: Option<u64>, now: Instant) -> Result<(), Unavailable> {
         let oldest = self.0.iter().find(|read| read.expires > now).ok_or(Unavailable::NoLeader)?;
-        if applied >= oldest.index { Ok(()) } else { Err(Unavailable::Behind) }
+        (applied >= oldest.index).ok_or(Unavailable::Behind)
     }
 }
 

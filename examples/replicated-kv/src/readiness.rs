@@ -8,7 +8,6 @@
 //! every write that was acknowledged before the question. The replica has the data while it has applied a
 //! recent one.
 
-use std::convert::Infallible;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -87,7 +86,7 @@ impl Readiness {
     }
 
     /// Keeps requesting read indexes.
-    pub(crate) async fn follow_leader(&self, store: &Store) -> Infallible {
+    pub(crate) async fn follow_leader(&self, store: &Store) -> ! {
         loop {
             let requested_at = Instant::now();
             if let Ok(index) = store.read_index().await {

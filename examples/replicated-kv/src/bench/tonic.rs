@@ -1,7 +1,6 @@
 //! The benchmark's tonic transport: two-way gRPC streams over TLS 1.3, on one connection to each peer.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::{self, Ready};
 use std::io;
 use std::net::SocketAddr;
@@ -83,10 +82,10 @@ impl NamedService for Peers {
 
 impl Service<http::Request<Body>> for Peers {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

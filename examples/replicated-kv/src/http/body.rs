@@ -51,7 +51,6 @@ impl<S: Sync> FromRequest<S> for LimitedBody {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::task::{Context, Poll};
 
     use axum::body::Body;
@@ -65,12 +64,9 @@ mod tests {
 
     impl HttpBody for StalledBody {
         type Data = Bytes;
-        type Error = Infallible;
+        type Error = !;
 
-        fn poll_frame(
-            self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-        ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, !>>> {
             Poll::Pending
         }
     }

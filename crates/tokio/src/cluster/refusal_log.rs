@@ -7,10 +7,10 @@ use std::time::Instant;
 use replink_requests::internals::Throttle;
 use replink_requests::{ErrorKind, PeerError};
 use replink_transport::frame::ReplicaId;
+use replink_transport::internals::lock;
 
 use super::CodecError;
 use super::log_queue::LogQueue;
-use super::node::lock;
 
 /// Many senders ignore errors, because some peer is often down. After these refusals the link stays up, so
 /// the peer gets the later messages and never learns of the gap.

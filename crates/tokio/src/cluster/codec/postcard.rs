@@ -8,11 +8,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use replink_requests::internals::Throttle;
+use replink_transport::internals::lock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{CodecError, scratch};
-use crate::cluster::node::lock;
 use crate::internals::{Decoded, check_round_trip_cached, postcard};
 
 /// The codec for serde types in the compact [postcard](https://docs.rs/postcard) format. Prefer `Cbor`, unless size

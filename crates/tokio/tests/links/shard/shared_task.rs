@@ -5,7 +5,7 @@ use futures_util::future::{Either, select, select_all};
 use super::*;
 use crate::support::run_paused;
 
-/// Work that ends a turn.
+/// Work that ends a streak.
 const SLOW: Duration = Duration::from_millis(1);
 
 /// Shards without links, which have work whenever they are polled. They need a paused clock.
@@ -66,14 +66,14 @@ fn a_yield_leaves_budget_for_the_other_futures() {
 #[test]
 fn the_shards_of_a_task_yield_together() {
     run_paused(async || {
-        for (count, work, turn) in
+        for (count, work, streak) in
             [(2, SLOW, 1), (5, SLOW, 1), (2, Duration::ZERO, 8), (5, Duration::ZERO, 8)]
         {
             let mut busy = BusyShards::new(count, work);
             let mut polls_until_another_task_runs = async || busy.serve_until(tokio::spawn(async {})).await;
             polls_until_another_task_runs().await;
             for _ in 0..5 {
-                assert_eq!(polls_until_another_task_runs().await, vec![turn; count], "{work:?}");
+                assert_eq!(polls_until_another_task_runs().await, vec![streak; count], "{work:?}");
             }
         }
     });

@@ -1,13 +1,13 @@
-//! [`Turns`]: makes a shard that is never idle yield to the runtime.
+//! [`Streak`]: makes a shard that is never idle yield to the runtime.
 //!
-//! A *turn* is the polls that the shard's task makes without letting the runtime run. An application may
-//! await something else between two polls, and so end a turn unseen. A yield would then be needless, and
+//! A *streak* is the polls that the shard's task makes without letting the runtime run. An application may
+//! await something else between two polls, and so end a streak unseen. A yield would then be needless, and
 //! would hide the waiting input from a `timeout` or a biased `select!`. tokio renews a task's cooperative
-//! budget whenever it runs the task, so a turn spends more than half of that budget, and finds out at its end
-//! whether it has come back.
+//! budget whenever it runs the task, so a streak spends more than half of that budget, and finds out at its
+//! end whether it has come back.
 //!
 //! A yield reaches the runtime only if the task's other futures are pending too. In a `select!`, a second
-//! shard or a channel with a backlog would win each time. So each shard has one turn in a *round*, and then
+//! shard or a channel with a backlog would win each time. So each shard has one streak in a *round*, and then
 //! repeats its yield. The round ends when the budget has come back, or when the other futures have had
 //! [`TIME_MAX`] since the last poll of any shard, so that those cannot starve the shards either.
 
@@ -18,11 +18,11 @@ use tokio::time::Instant;
 
 use crate::yielding::{has_budget, spend_over_half};
 
-/// The number of polls in a turn.
+/// The number of polls in a streak.
 const POLLS_MAX: u32 = 8;
 
-/// The time after which a turn ends even before that. Until then, the runtime reports no input on the shard's
-/// other links. A shorter time would cost the shard more of its share of a busy runtime.
+/// The time after which a streak ends even before that. Until then, the runtime reports no input on the
+/// shard's other links. A shorter time would cost the shard more of its share of a busy runtime.
 const TIME_MAX: Duration = Duration::from_micros(250);
 
 /// The most times that a shard repeats a yield. It ends the yield if a test has paused the clock.
@@ -59,8 +59,8 @@ pub(crate) enum Next {
 
 /// The times are on tokio's clock, so that the real time cannot change a simulated run.
 #[derive(Default)]
-pub(crate) enum Turns {
-    /// The shard has waited for work. Its next turn is usually a single poll, so that one spends nothing.
+pub(crate) enum Streak {
+    /// The shard has waited for work. Its next streak is usually a single poll, so that one spends nothing.
     #[default]
     Waited,
     Running {
@@ -77,10 +77,10 @@ pub(crate) enum Turns {
     },
 }
 
-impl Turns {
+impl Streak {
     /// Decides whether a shard with work may poll, and counts the poll if so.
     ///
-    /// `was_full` says that the last poll has ended at its limit in bytes, which also ends its turn.
+    /// `was_full` says that the last poll has ended at its limit in bytes, which also ends its streak.
     #[inline]
     pub(crate) fn next(&mut self, caller: Caller, was_full: bool) -> Next {
         let is_application = caller == Caller::Application;
@@ -118,7 +118,7 @@ impl Turns {
     }
 
     /// Records that the task has let the ready tasks run. Their time is not that of the shard. The runtime
-    /// need not have polled its sockets, so the turn goes on.
+    /// need not have polled its sockets, so the streak goes on.
     #[cfg(feature = "cluster")]
     pub(crate) fn restart_clock(&mut self) {
         if let Self::Running { began, .. } = self {
@@ -127,7 +127,7 @@ impl Turns {
     }
 }
 
-/// Pays for a turn. That succeeds only once each time that the task runs, so it begins a new round.
+/// Pays for a streak. That succeeds only once each time that the task runs, so it begins a new round.
 fn spend_new_budget() -> bool {
     let is_new = spend_over_half();
     if is_new {

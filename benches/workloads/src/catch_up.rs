@@ -20,7 +20,7 @@ pub(crate) const THIRD_PEER: ReplicaId = ReplicaId(3);
 /// The body of a committed entry, and of a frame in the incoming stream.
 pub(crate) const ENTRY_SIZE: usize = 128;
 
-/// The leader's `poll_bytes`. With TLS, the stream's task yields after as many bytes.
+/// What a shard's poll moves by default. With TLS, the stream's task yields after as many bytes.
 pub(crate) const POLL_BYTES: usize = 256 << 10;
 
 /// What the leader spends on each frame of the incoming stream. It stands for checking and storing an entry.

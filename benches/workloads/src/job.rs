@@ -6,6 +6,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::catch_up::Direction;
+use crate::crowd::Crowd;
 use crate::scaling::{Layout, Load};
 
 /// One window.
@@ -28,9 +29,9 @@ pub(crate) struct Job {
     /// The nodes of a [`Workload::TwoShards`].
     #[serde(default)]
     pub(crate) layout: Layout,
-    /// Whether the leader of a [`Workload::CatchUp`] sets `poll_bytes`.
+    /// Whether the leader of a [`Workload::CatchUp`] has polls without a limit in bytes.
     #[serde(default)]
-    pub(crate) limits_polls: bool,
+    pub(crate) has_long_polls: bool,
 }
 
 impl Job {
@@ -114,7 +115,9 @@ pub(crate) enum Workload {
     CatchUp(Direction),
     /// One end keeps `in_flight` requests of [`REQUEST_SIZE`] unanswered, and the other end echoes them.
     Request { in_flight: usize },
-    /// The same with bare frames, which have neither a calling task nor a time limit.
+    /// Many tasks send messages or requests at once.
+    Crowd(Crowd),
+    /// Like [`Request`](Self::Request) with bare frames, which have neither a calling task nor a time limit.
     RoundTrip { in_flight: usize },
     /// Both ends open and authenticate one connection after another.
     Handshake,
@@ -142,6 +145,7 @@ impl Workload {
                 | Quorum { .. }
                 | CatchUp(_)
                 | Request { .. }
+                | Self::Crowd(_)
                 | RoundTrip { .. }
                 | Handshake
         )
@@ -198,6 +202,7 @@ impl Workload {
             Self::Bulk { lanes: 1 } | Self::DistantBulk => "1 lane".to_owned(),
             Self::Bulk { lanes } => format!("{lanes} lanes"),
             Self::TwoShards(load) => load.label(),
+            Self::Crowd(crowd) => crowd.label(),
             Self::CatchUp(direction @ Direction::Outgoing) => {
                 format!("sends frames of {}", bytes(direction.body_size()))
             }
@@ -404,6 +409,9 @@ impl Contender {
             _ if matches!(workload, TwoShards(_)) => self.is_shard_with_frames(),
             _ if matches!(workload, CatchUp(_)) => {
                 self.is_shard_with_frames() || self.is_rustls_with_frames()
+            }
+            _ if matches!(workload, Workload::Crowd(_)) => {
+                matches!(self, Self::Async | Self::AsyncThreads | Self::RustlsTuned | Self::RustlsThreads)
             }
             // `Shard` makes the round trips on a thread of its own.
             Self::ShardThread => matches!(workload, Stream { .. } | Quorum { .. }) && !shape.has_second_task,

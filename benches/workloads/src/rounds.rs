@@ -33,6 +33,10 @@ const BUSY_WINDOWS: u32 = 24;
 /// The catch-up workload gets this many times the usual window, which by default times 1,000 commits.
 const CATCH_UP_WINDOWS: u32 = 8;
 
+/// A crowd gets this many times the usual window and turn, so that each of its tasks runs several times in a
+/// turn.
+const CROWD_FACTOR: u32 = 4;
+
 /// The values of [`Job::tasks`] on a shared lane.
 const SENDING_TASKS: [u8; 4] = [0, 1, 2, 64];
 
@@ -189,6 +193,7 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
         | Workload::RoundTrip { .. }
         | Workload::Handshake => (WARM_UP_MAX.min(options.window / 5), options.window * windows),
         Workload::CatchUp(_) => (WARM_UP_MAX.min(options.window), options.window * CATCH_UP_WINDOWS),
+        Workload::Crowd(_) => (WARM_UP_MAX.min(options.window), options.window * CROWD_FACTOR),
         // Congestion control needs longer to settle on a shaped link.
         Workload::Bulk { .. } => (options.shaped_window / 2, options.shaped_window),
         // By default, the warm-up lasts 16 round trips, in which the congestion and flow-control windows
@@ -203,6 +208,8 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
         length
     } else if has_busy_lanes {
         length.min(BUSY_TURN)
+    } else if let Workload::Crowd(_) = workload {
+        length.min(options.turn * CROWD_FACTOR)
     } else {
         length.min(options.turn)
     };
@@ -225,7 +232,7 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
             tuning,
             tasks: 0,
             layout: Layout::default(),
-            limits_polls: false,
+            has_long_polls: false,
         };
         let jobs = variants(job, &options.providers);
         for job in &jobs {
@@ -240,8 +247,8 @@ fn plan(options: &Options, workload: Workload) -> Vec<Series> {
                     tasks => format!("{name}, `queue_async` from {tasks} tasks"),
                 };
             }
-            if job.limits_polls {
-                name += ", `poll_bytes`";
+            if job.has_long_polls {
+                name += ", no limit";
             }
             if program.is_some() {
                 name += ", baseline";
@@ -270,7 +277,7 @@ fn variants(job: Job, providers: &[Provider]) -> Vec<Job> {
     } else if let Workload::TwoShards(_) = job.workload {
         Layout::ALL.map(|layout| Job { layout, ..job }).to_vec()
     } else if let Workload::CatchUp(_) = job.workload {
-        [false, true].map(|limits_polls| Job { limits_polls, ..job }).to_vec()
+        [false, true].map(|has_long_polls| Job { has_long_polls, ..job }).to_vec()
     } else {
         vec![job]
     }

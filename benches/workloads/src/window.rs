@@ -40,6 +40,7 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
         | Workload::Quorum { .. }
         | Workload::CatchUp(_)
         | Workload::Request { .. }
+        | Workload::Crowd(_)
         | Workload::RoundTrip { .. }
         | Workload::Handshake
         | Workload::Idle => None,

@@ -9,6 +9,7 @@ use replink_transport::frame::ReplicaId;
 use super::messages::{Messages, check};
 use super::replicas::{self, RECEIVER, follower_index};
 use super::{callers, payload, unsupported};
+use crate::crowd::Crowd;
 use crate::job::{BULK_SIZE, REQUEST_INTERVAL, REQUEST_SIZE, Tuning, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
@@ -22,7 +23,9 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
             match workload {
                 Workload::Stream { size } => receive_stream(incoming, size).await,
                 Workload::Quorum { .. } => follow(&cluster, incoming).await,
-                Workload::Request { .. } => echo(incoming).await,
+                Workload::Request { .. } | Workload::Crowd(Crowd::Requests { .. }) => echo(incoming).await,
+                Workload::Crowd(Crowd::Messages { .. }) => count_messages(incoming).await,
+                Workload::Crowd(Crowd::Majority { .. }) => vote(incoming).await,
                 Workload::Bulk { .. } | Workload::DistantBulk => answer_requests(incoming).await,
                 Workload::DistantReply { size } => send_parts(incoming, size).await,
                 Workload::SharedLane { .. }
@@ -42,7 +45,11 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
         match workload {
             Workload::Stream { size } => send_stream(&cluster, size).await,
             Workload::Quorum { size, in_flight, .. } => lead(&cluster, incoming, size, in_flight).await,
-            Workload::Request { in_flight } => request(cluster, in_flight).await,
+            Workload::Request { in_flight: tasks } | Workload::Crowd(Crowd::Requests { tasks }) => {
+                request(cluster, tasks).await
+            }
+            Workload::Crowd(Crowd::Messages { tasks }) => send_from_tasks(cluster, tasks).await,
+            Workload::Crowd(Crowd::Majority { tasks }) => request_majorities(cluster, tasks).await,
             Workload::Bulk { .. } | Workload::DistantBulk => request_under_bulk(cluster).await,
             Workload::DistantReply { size } => receive_parts(&cluster, size).await,
             Workload::SharedLane { .. }
@@ -137,6 +144,43 @@ async fn echo(mut incoming: Incoming) -> Result<()> {
         let (request, responder) = next_request(&mut incoming).await?;
         responder.reply(&request).await?;
     }
+}
+
+async fn send_from_tasks(cluster: Cluster, tasks: usize) -> Result<()> {
+    for _ in 0..tasks {
+        let (cluster, message) = (cluster.clone(), payload(size_of::<u64>() + REQUEST_SIZE));
+        spawn_task(async move {
+            loop {
+                cluster.send(RECEIVER, &message).await?;
+            }
+        });
+    }
+    std::future::pending().await
+}
+
+async fn count_messages(mut incoming: Incoming) -> Result<()> {
+    loop {
+        next_message(&mut incoming).await?;
+        METER.advance();
+    }
+}
+
+async fn request_majorities(cluster: Cluster, tasks: usize) -> Result<()> {
+    callers::spawn(tasks, move |request| {
+        let replies = cluster.request_all(&request).timeout(callers::REQUEST_TIMEOUT);
+        async { Ok(replies.majority(|_, _| true).await?.pop().context("a majority has no reply")?.1) }
+    });
+    std::future::pending().await
+}
+
+/// Echoes requests. A follower that the majority leaves far behind misses some, which is no failure.
+async fn vote(mut incoming: Incoming) -> Result<()> {
+    while let Some(item) = incoming.recv().await {
+        if let Received::Request(request, responder) = item {
+            let _ = responder.reply(&request).await;
+        }
+    }
+    bail!("the cluster has stopped")
 }
 
 /// Answers the first request with an endless stream.

@@ -3,24 +3,35 @@
 //! Writes are batched: a message is flushed when the codec's buffer is full, or when its task has nothing
 //! else to do.
 
+use std::collections::VecDeque;
 use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::{Either, select};
-use futures_util::{FutureExt, SinkExt, StreamExt};
+use futures_util::{FutureExt, SinkExt, Stream, StreamExt, stream};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 use tokio_util::codec::{Encoder, FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use super::connections::{Connection, Protocol, Server, TUNED_BUFFER_SIZE};
 use super::{callers, payload, unsupported};
+use crate::crowd::Crowd;
 use crate::job::{BULK_SIZE, REQUEST_INTERVAL, REQUEST_SIZE, Workload};
 use crate::meter::METER;
 use crate::quorum::Quorum;
 use crate::testbed::{End, Testbed, spawn_task};
 
 const SEQUENCE_SIZE: usize = size_of::<u64>();
+
+/// How soon after a flush a writer must be woken again to let the other ready tasks run first.
+const GATHER_WITHIN: Duration = Duration::from_micros(50);
+
+/// The messages that may wait for a writer. They are about as many bytes as a `Cluster` queues.
+const QUEUED_MESSAGES: usize = 2048;
 
 type Reader = FramedRead<Box<dyn AsyncRead + Send + Unpin>, LengthDelimitedCodec>;
 type Writer = FramedWrite<Box<dyn AsyncWrite + Send + Unpin>, MessageEncoder>;
@@ -110,7 +121,25 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -
                 lead([first, second].map(channel), size, in_flight).await
             });
         }
-        Workload::Request { in_flight } => {
+        Workload::Crowd(Crowd::Messages { tasks }) => {
+            let serve = move |connection| count_messages(channel(connection));
+            let server = Server::start(testbed, protocol, serve)?;
+            testbed.spawn_async(End::Sender, async move {
+                send_from_tasks(channel(server.connect(1).await?.remove(0)), tasks).await
+            });
+        }
+        Workload::Crowd(crowd @ Crowd::Majority { tasks }) => {
+            let start = |_| Server::start(testbed, protocol, move |connection| echo(channel(connection)));
+            let servers = (0..crowd.peers()).map(start).collect::<Result<Vec<_>>>()?;
+            testbed.spawn_async(End::Sender, async move {
+                let mut followers = Vec::new();
+                for server in &servers {
+                    followers.push(channel(server.connect(1).await?.remove(0)));
+                }
+                request_majorities(followers, tasks).await
+            });
+        }
+        Workload::Request { in_flight } | Workload::Crowd(Crowd::Requests { tasks: in_flight }) => {
             let server = Server::start(testbed, protocol, move |connection| echo(channel(connection)))?;
             testbed.spawn_async(End::Sender, async move {
                 request(channel(server.connect(1).await?.remove(0)), in_flight).await
@@ -187,22 +216,113 @@ async fn follow(mut channel: Channel) -> Result<()> {
 }
 
 async fn request(channel: Channel, in_flight: usize) -> Result<()> {
-    let Channel { mut reader, mut writer } = channel;
-    let (mut requests, mut waiting) = callers::spawn_multiplexed(in_flight);
+    let Channel { mut reader, writer } = channel;
+    let (requests, mut waiting) = callers::spawn_multiplexed(in_flight);
     spawn_task(async move {
         loop {
             waiting.answer(reader.next().await.context("the peer closed the connection")??.freeze())?;
         }
     });
-    while let Some(first) = requests.next().await {
-        let mut next = Some(first);
-        while let Some(request) = next {
-            writer.feed(split(&request)?).await?;
-            next = requests.next().now_or_never().flatten();
+    write_batches(requests, vec![writer]).await
+}
+
+/// Writes the `messages` of other tasks to each of `writers`, and flushes when none is ready.
+async fn write_batches(
+    mut messages: impl Stream<Item = Bytes> + Unpin,
+    mut writers: Vec<Writer>,
+) -> Result<()> {
+    let has_workers = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+    let mut flushed_at = None::<Instant>;
+    while let Some(first) = messages.next().await {
+        // A worker runs this task right after the sender that has woken it, so each sender would get a write
+        // of its own. A `Cluster` has the same remedy.
+        if flushed_at.is_some_and(|at| at.elapsed() < GATHER_WITHIN) {
+            tokio::task::yield_now().await;
         }
-        flush(&mut writer).await?;
+        let mut next = Some(first);
+        while let Some(message) = next {
+            for writer in &mut writers {
+                writer.feed(split(&message)?).await?;
+            }
+            next = messages.next().now_or_never().flatten();
+        }
+        for writer in &mut writers {
+            flush(writer).await?;
+        }
+        flushed_at = has_workers.then(Instant::now);
     }
     Ok(())
+}
+
+async fn send_from_tasks(channel: Channel, tasks: usize) -> Result<()> {
+    let (sender, mut queue) = mpsc::channel(QUEUED_MESSAGES);
+    for _ in 0..tasks {
+        let (sender, message) = (sender.clone(), payload(SEQUENCE_SIZE + REQUEST_SIZE));
+        spawn_task(async move {
+            loop {
+                sender.send(message.clone()).await?;
+            }
+        });
+    }
+    // tokio's budget would end each batch after 128 messages.
+    let messages = stream::poll_fn(|context| match queue.try_recv() {
+        Ok(message) => Some(message).into(),
+        Err(_) => queue.poll_recv(context),
+    });
+    write_batches(messages, vec![channel.writer]).await
+}
+
+async fn count_messages(mut channel: Channel) -> Result<()> {
+    loop {
+        decode(channel.reader.next().await)?;
+        METER.advance();
+    }
+}
+
+/// Counts the followers' replies. Each follower answers in order, so the requests get their majorities in
+/// order.
+struct Votes {
+    needed: usize,
+    /// The number of requests that have had their majority.
+    decided: usize,
+    /// The replies to each later request.
+    counts: VecDeque<usize>,
+    waiting: callers::Waiting,
+}
+
+impl Votes {
+    fn add(&mut self, request: usize, reply: BytesMut) -> Result<()> {
+        let Some(index) = request.checked_sub(self.decided) else { return Ok(()) };
+        if index == self.counts.len() {
+            self.counts.push_back(0);
+        }
+        self.counts[index] += 1;
+        if self.counts[index] < self.needed {
+            return Ok(());
+        }
+        self.counts.pop_front();
+        self.decided += 1;
+        self.waiting.answer(reply.freeze())
+    }
+}
+
+async fn request_majorities(followers: Vec<Channel>, tasks: usize) -> Result<()> {
+    let (requests, waiting) = callers::spawn_multiplexed(tasks);
+    let votes = Votes { needed: followers.len().div_ceil(2), decided: 0, counts: VecDeque::new(), waiting };
+    let votes = Arc::new(Mutex::new(votes));
+    let mut writers = Vec::new();
+    for Channel { mut reader, writer } in followers {
+        writers.push(writer);
+        let votes = Arc::clone(&votes);
+        spawn_task(async move {
+            for request in 0.. {
+                let reply = reader.next().await.context("the peer closed the connection")??;
+                votes.lock().unwrap_or_else(PoisonError::into_inner).add(request, reply)?;
+            }
+            Ok(())
+        });
+    }
+    write_batches(requests, writers).await
 }
 
 async fn echo(mut channel: Channel) -> Result<()> {

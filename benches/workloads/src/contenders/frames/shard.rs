@@ -17,7 +17,7 @@ use super::log::Log;
 use super::poller::Poller;
 use super::sockets::Socket;
 use super::{Frame, header};
-use crate::catch_up::{self, Direction, ENTRY_SIZE, POLL_BYTES, THIRD_PEER};
+use crate::catch_up::{self, Direction, ENTRY_SIZE, THIRD_PEER};
 use crate::contenders::replicas::{self, FOLLOWERS, RECEIVER, Replica, SENDER, follower_index};
 use crate::contenders::round_trips::RoundTrips;
 use crate::contenders::{payload, unsupported};
@@ -35,7 +35,7 @@ static MESHED: AtomicUsize = AtomicUsize::new(0);
 const TASK_STEP: u16 = 256;
 
 pub(super) fn start<P: Poller>(testbed: &Testbed, job: Job) -> Result<()> {
-    let Job { workload, tasks, tuning, limits_polls, .. } = job;
+    let Job { workload, tasks, tuning, has_long_polls, .. } = job;
     let (sender, receivers) = replicas::configure(testbed, workload, tuning)?;
     let peers = receivers.len();
     let links = peers * usize::from(workload.shape().lanes);
@@ -60,7 +60,7 @@ pub(super) fn start<P: Poller>(testbed: &Testbed, job: Job) -> Result<()> {
         });
     }
     P::Socket::spawn_thread(testbed, End::Sender, async move || {
-        let mut task = Task::<P>::new(sender, limits_polls.then_some(POLL_BYTES))?;
+        let mut task = Task::<P>::new(sender, has_long_polls.then_some(usize::MAX))?;
         if let Workload::SharedLane { size } = workload {
             return task.send_from_tasks(size, tasks).await;
         }

@@ -1,6 +1,7 @@
 //! Tests of the public API of `replink-sim`.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -236,7 +237,7 @@ fn peers_notice_a_crash_at_once_and_queued_frames_are_lost() {
         let ticks = sim.application(B).ticks.len();
         sim.run_for(millis(100));
         let survivor = sim.application(A);
-        assert!(matches!(survivor.downs[..], [DownReason::Lost(Loss::Ended | Loss::Reset)]));
+        assert_matches!(survivor.downs[..], [DownReason::Lost(Loss::Ended | Loss::Reset)]);
         assert!(survivor.frames.is_empty());
         assert!(!sim.is_running(B));
         assert_eq!(sim.application(B).ticks.len(), ticks);
@@ -249,7 +250,7 @@ fn peers_notice_a_power_failure_by_its_silence() {
         let mut sim = connected(seed, 2);
         sim.power_off(B);
         sim.run_until(LIMIT, |sim| sim.application(A).peers.is_empty()).unwrap();
-        assert!(matches!(sim.application(A).downs[..], [DownReason::Lost(Loss::Silent(_))]));
+        assert_matches!(sim.application(A).downs[..], [DownReason::Lost(Loss::Silent(_))]);
         sim.start(B, Recorder::default());
         wait_for_links(&mut sim);
     }
@@ -280,7 +281,7 @@ fn a_graceful_shutdown_delivers_queued_frames() {
         });
         sim.run_until(LIMIT, |sim| !sim.is_running(B) && sim.application(A).peers.is_empty()).unwrap();
         assert!(sim.application(A).frames == [&large[..]]);
-        assert!(matches!(sim.application(A).downs[..], [DownReason::Left(_)]));
+        assert_matches!(sim.application(A).downs[..], [DownReason::Left(_)]);
     }
 }
 
@@ -295,7 +296,7 @@ fn time_passes_exactly_as_asked() {
     assert_eq!(ticks[..], [0, 250, 500, 750].map(|offset| ticks[0] + millis(offset)));
 
     assert_eq!(sim.run_until(Duration::MAX, |_| true), Ok(()));
-    assert!(matches!(sim.run_until(SECOND, |_| false), Err(TimedOut { seed: 1, timeout: SECOND, .. })));
+    assert_matches!(sim.run_until(SECOND, |_| false), Err(TimedOut { seed: 1, timeout: SECOND, .. }));
     assert_eq!((sim.elapsed(), sim.call(A, |_, cx| cx.now() - start)), (2 * SECOND, 2 * SECOND));
 }
 
@@ -406,7 +407,7 @@ fn a_message_arrives_on_the_shard_of_its_lane() {
         sim.call_on(A, shard, send).unwrap();
         sim.run_for(millis(100));
         let last = sim.application(B).received.last().unwrap();
-        assert!(matches!(last, (on, _, Received::Message(A, _)) if *on == shard), "{last:?}");
+        assert_matches!(last, (on, _, Received::Message(A, _)) if *on == shard);
     }
 }
 

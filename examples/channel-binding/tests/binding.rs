@@ -1,6 +1,7 @@
 //! Tests that a bound link works over a direct TLS session and fails through a relay that terminates TLS.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::assert_matches;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process;
 
@@ -75,12 +76,13 @@ async fn assert_exchange(dialed: Outcome, accepted: Outcome) {
 fn assert_dialer_refuses(dialed: Outcome, accepted: Outcome) {
     let dialed = dialed.unwrap_err();
     let failure = dialed.downcast_ref::<DialFailure>();
-    assert!(matches!(failure, Some(DialFailure::Handshake(DialError::Mac))), "{dialed}");
+    assert_matches!(failure, Some(DialFailure::Handshake(DialError::Mac)), "{dialed}");
     assert_eq!(DialError::Mac.status(), Some(Status::MAC_MISMATCH));
     let accepted = accepted.unwrap_err();
     let failure = accepted.downcast_ref::<AcceptFailure>();
-    assert!(
-        matches!(failure, Some(AcceptFailure::Stream(StreamError::Closed { .. } | StreamError::Io { .. }))),
+    assert_matches!(
+        failure,
+        Some(AcceptFailure::Stream(StreamError::Closed { .. } | StreamError::Io { .. })),
         "{accepted}"
     );
 }

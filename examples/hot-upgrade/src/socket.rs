@@ -60,6 +60,7 @@ impl Read for TimedReader {
 mod tests {
     use replink_tests::alone::alone;
     use replink_tests::process::throttled;
+    use std::assert_matches;
 
     use super::*;
 
@@ -69,7 +70,7 @@ mod tests {
             let (stream, _predecessor) = UnixStream::pair().unwrap();
             let mut reader = TimedReader { stream, deadline: Instant::now() + Duration::from_secs(1) };
             let error = throttled(move || reader.read_exact(&mut [0])).unwrap_err();
-            assert!(matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock), "{error}");
+            assert_matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock, "{error}");
         });
     }
 

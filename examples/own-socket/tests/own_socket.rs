@@ -1,6 +1,7 @@
 //! Runs the example, and checks what `docs/own-links.md` says about duplicates of a socket.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::assert_matches;
 use std::io::Write;
 use std::net::Shutdown;
 use std::process::Command;
@@ -49,7 +50,7 @@ fn the_server_answers_the_frames_pings_and_goodbye_of_a_node() {
         handle.shutdown();
         poll_until(&mut node, "the node has stopped", |node| node[0].shards[0].is_stopped());
         assert_eq!(node[0].frames().count(), 500);
-        assert!(matches!(server.join().unwrap(), Ok(LinkEnd::Left(_))));
+        assert_matches!(server.join().unwrap(), Ok(LinkEnd::Left(_)));
     });
 }
 
@@ -62,9 +63,9 @@ fn the_server_sends_pings_while_a_frame_is_incomplete() {
         let server = thread::spawn(move || serve(listener.accept().unwrap().0, &endpoint, test_deadline()));
         let (sender, mut receiver) = fixture.dial(&fixture.endpoint(0, 8), 1, 1).unwrap();
         sender.link().stream().write_all(&[1]).unwrap();
-        assert!(matches!(receive(&mut receiver).unwrap().control(), ControlMessage::Ping { .. }));
+        assert_matches!(receive(&mut receiver).unwrap().control(), ControlMessage::Ping { .. });
         sender.link().stream().shutdown(Shutdown::Write).unwrap();
-        assert!(matches!(server.join().unwrap(), Ok(LinkEnd::Truncated)));
+        assert_matches!(server.join().unwrap(), Ok(LinkEnd::Truncated));
     });
 }
 
@@ -84,7 +85,7 @@ fn a_duplicate_may_write_only_to_a_plaintext_link() {
             write_to_a_duplicate("sealed = 'off'").unwrap(),
             OwnedFrame::new(prepare(1, 5), "entry".into())
         );
-        assert!(matches!(write_to_a_duplicate(""), Err(LinkEnd::Violation(_))));
+        assert_matches!(write_to_a_duplicate(""), Err(LinkEnd::Violation(_)));
     });
 }
 

@@ -171,16 +171,17 @@ impl ReadIndexes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn replica_is_ready_from_applying_a_read_index_until_that_expires() {
         let start = Instant::now();
         let mut reads = ReadIndexes::default();
-        assert!(matches!(reads.check(Some(174), start), Err(Unavailable::NoLeader)));
+        assert_matches!(reads.check(Some(174), start), Err(Unavailable::NoLeader));
         reads.record(start, Some(1500));
-        assert!(matches!(reads.check(Some(1499), start), Err(Unavailable::Behind)));
+        assert_matches!(reads.check(Some(1499), start), Err(Unavailable::Behind));
         assert!(reads.check(Some(1500), start + Duration::from_secs(9)).is_ok());
-        assert!(matches!(reads.check(Some(1500), start + READ_INDEX_LIFETIME), Err(Unavailable::NoLeader)));
+        assert_matches!(reads.check(Some(1500), start + READ_INDEX_LIFETIME), Err(Unavailable::NoLeader));
     }
 
     /// The leader commits 1,000 entries each second.
@@ -193,7 +194,7 @@ mod tests {
             reads.record(now, Some(second * 1000));
             if second >= 11 {
                 assert!(reads.check(Some((second - 9) * 1000), now).is_ok());
-                assert!(matches!(reads.check(Some((second - 11) * 1000), now), Err(Unavailable::Behind)));
+                assert_matches!(reads.check(Some((second - 11) * 1000), now), Err(Unavailable::Behind));
             }
         }
         assert_eq!(reads.0.len(), 10);

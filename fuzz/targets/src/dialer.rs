@@ -6,6 +6,7 @@
 use arbitrary::Unstructured;
 use replink_frame::{ReplicaId, Version};
 use replink_handshake::{Authentication, DialError, Peer, Side, disabled};
+use std::assert_matches;
 
 use crate::dialing::{DialFault, Dialing, Target};
 use crate::link::{self, Dialed, End};
@@ -181,7 +182,7 @@ fn without_authentication(
     let (link, hello) = match disabled::initiate((), &knobs.local(), ReplicaId(target.peer)) {
         Ok(up) => up,
         Err(failed) => {
-            assert!(matches!(failed.error, DialError::Direction { .. }));
+            assert_matches!(failed.error, DialError::Direction { .. });
             assert!(knobs.replica >= target.peer, "H-1");
             return;
         }

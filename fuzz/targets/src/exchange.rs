@@ -6,6 +6,7 @@
 //! No driver may panic, read past the end of a frame, exceed its limits or outlive its deadline. A peer
 //! without the key never gets a link, and two compatible, undisturbed peers always do.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -557,7 +558,7 @@ impl World {
                 let end = self.now + 2 * TIME;
                 self.each(|exchange| {
                     exchange.timed_out(end);
-                    assert!(matches!(exchange.want(), Want::Done), "the exchange outlived its deadline");
+                    assert_matches!(exchange.want(), Want::Done, "the exchange outlived its deadline");
                 });
                 self.finish_far();
                 self.finish_far();

@@ -5,6 +5,7 @@
 
 mod reference;
 
+use std::assert_matches;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
@@ -218,7 +219,7 @@ fn call(mut input: Unstructured<'_>, reached: &mut Reached) {
     } else {
         call.caller.timed_out(call.now + TIMEOUT);
     }
-    assert!(matches!(call.caller.want(), Want::Done), "the call outlived its connection or its deadline");
+    assert_matches!(call.caller.want(), Want::Done, "the call outlived its connection or its deadline");
     let result = call.caller.finish();
     assert!(result.as_ref().err().is_none_or(|error| !error.to_string().is_empty()));
     assert_eq!(is_waiting, matches!(result, Err(CallError::Io(_))), "{result:?}");

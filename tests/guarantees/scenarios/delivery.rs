@@ -1,5 +1,6 @@
 //! Frames arrive whole, unchanged, in order and at most once.
 
+use std::assert_matches;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -74,10 +75,7 @@ pub(crate) async fn an_invalid_frame_is_refused_and_the_link_stays_up(stage: &St
         [(too_large, "cluster.link.max_frame_size"), (too_short, "announces"), (reserved, "header")]
     {
         let result = link.sender.send(invalid).await;
-        assert!(
-            matches!(result, Err(Refusal::Invalid(cause)) if cause.to_string().contains(hint)),
-            "{result:?}"
-        );
+        assert_matches!(result, Err(Refusal::Invalid(cause)) if cause.to_string().contains(hint));
     }
     let largest = [frame(3, 4096 - 256)];
     link.sender.send(largest[0].clone()).await.unwrap();

@@ -2,6 +2,7 @@
 //! loopback.
 #![allow(clippy::similar_names, reason = "`dialer` is the endpoint and `dialed` is its link")]
 
+use std::assert_matches;
 use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -253,10 +254,10 @@ impl Server {
         sender.send(&header, body.clone()).unwrap();
         assert_eq!(receive(&mut receiver).unwrap().frame(), OwnedFrame::new(header, body));
         sender.goodbye(replink_frame::GoodbyeReason::SHUTDOWN).unwrap();
-        assert!(matches!(self.event(), Event::Up(peer) if peer.replica == honest.local().replica));
-        assert!(matches!(self.event(), Event::Frame(_)));
-        assert!(matches!(self.event(), Event::Control(ControlMessage::Goodbye(_))));
-        assert!(matches!(self.end(), LinkEnd::Left(_)));
+        assert_matches!(self.event(), Event::Up(peer) if peer.replica == honest.local().replica);
+        assert_matches!(self.event(), Event::Frame(_));
+        assert_matches!(self.event(), Event::Control(ControlMessage::Goodbye(_)));
+        assert_matches!(self.end(), LinkEnd::Left(_));
     }
 }
 

@@ -2,6 +2,7 @@
 //! allocated for a body before its size is checked, and idle links must release their memory.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::assert_matches;
 use std::io::IoSlice;
 use std::ops::Range;
 use std::os::fd::AsFd;
@@ -54,9 +55,7 @@ fn small_frames_lent_in_place_allocate_nothing() {
                     for chunk in bytes.chunks(chunk_size) {
                         assert_eq!(inbound.push(chunk), chunk.len());
                         while let Some(received) = inbound.next().unwrap() {
-                            assert!(
-                                matches!(received, Received::Frame(admitted) if admitted.body().len() < 2000)
-                            );
+                            assert_matches!(received, Received::Frame(admitted) if admitted.body().len() < 2000);
                         }
                     }
                 }
@@ -75,7 +74,7 @@ fn control_frames_allocate_nothing() {
         for _ in 0..2000 {
             let (_, ping) = sending.control_mut().ping().unwrap();
             inbound.push(ping.header().bytes());
-            assert!(matches!(inbound.next(), Ok(Some(Received::Control(_)))));
+            assert_matches!(inbound.next(), Ok(Some(Received::Control(_))));
         }
     });
     assert_eq!(counted, AllocationStats::default());

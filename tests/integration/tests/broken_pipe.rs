@@ -5,6 +5,7 @@
 #![allow(unsafe_code, reason = "the standard library does not set signal handlers")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::assert_matches;
 use std::io;
 
 use replink_tests::frames::plain;
@@ -34,6 +35,6 @@ fn writing_to_a_closed_peer_fails_without_sigpipe() {
                 Err(refused) => panic!("{refused}"),
             }
         };
-        assert!(matches!(failed.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset));
+        assert_matches!(failed.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset);
     });
 }

@@ -2,6 +2,7 @@
 //!
 //! [`Cluster::run`] lists the phases of a run. The other methods are grouped in sections by topic.
 
+use std::assert_matches;
 use std::mem;
 
 use replink_frame::ReplicaId;
@@ -1058,8 +1059,9 @@ impl Cluster {
             // A ticket is valid for only one socket.
             if mixed_up == Some(count - 1) {
                 let taken = take(&[]);
-                assert!(
-                    matches!(taken, Err(HandOffError::Refused(_))),
+                assert_matches!(
+                    taken,
+                    Err(HandOffError::Refused(_)),
                     "a link was accepted with the wrong socket: {taken:?}"
                 );
                 network.lock().trace.count("hand-off: sockets are mixed up");

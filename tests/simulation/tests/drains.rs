@@ -1,6 +1,7 @@
 //! Rotations under a backlog that takes minutes to arrive, between two nodes in virtual time (D-14, R-3).
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::assert_matches;
 use std::time::Duration;
 
 use replink_handshake::Secret;
@@ -134,7 +135,7 @@ fn a_removal_ends_a_draining_link_at_the_heartbeat_timeout() {
         backlog.reload(backlog.receiver, alone);
         backlog.sim.run_for(timeout + SECOND / 10);
         assert_eq!(backlog.closing_links(backlog.receiver), 0);
-        assert!(matches!(backlog.downs(backlog.receiver), [DownReason::Lost(_), _]));
+        assert_matches!(backlog.downs(backlog.receiver), [DownReason::Lost(_), _]);
         assert_ne!(backlog.downs(backlog.sender), []);
     }
 }
@@ -146,7 +147,7 @@ fn a_backlog_without_a_replacement_gets_a_minute_from_the_reload() {
         backlog.sim.run_for(59 * SECOND);
         assert_eq!(backlog.downs(backlog.receiver), []);
         backlog.sim.run_for(SECOND + SECOND / 10);
-        assert!(matches!(backlog.downs(backlog.receiver), [DownReason::Lost(_)]));
+        assert_matches!(backlog.downs(backlog.receiver), [DownReason::Lost(_)]);
         assert_ne!(backlog.downs(backlog.sender), []);
     }
 }

@@ -7,6 +7,7 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use std::assert_matches;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -142,9 +143,7 @@ fn push_within_the_memory_cap(len: usize) {
     assert!(testbed.layer(1).poll_send_reply(push.request, &mut "stored".into(), None).is_ready());
     testbed.run(SECOND, |_| false);
     let now = testbed.now();
-    assert!(
-        matches!(testbed.layer(0).poll_push_result(push.call, now), Poll::Ready(Ok(reply)) if reply == "stored")
-    );
+    assert_matches!(testbed.layer(0).poll_push_result(push.call, now), Poll::Ready(Ok(reply)) if reply == "stored");
 }
 
 #[test]
@@ -209,7 +208,7 @@ fn writer_that_waits_for_the_queue_is_woken_when_its_request_times_out() {
     assert!(testbed.run(TIMEOUT, |testbed| testbed.layer(0).take_ready().any(|ready| ready == token)));
     let now = testbed.now();
     let written = testbed.layer(0).poll_write(push.call, None, &mut push.waiter, now);
-    assert!(matches!(written, Poll::Ready(Err(error)) if error.kind() == ErrorKind::Timeout));
+    assert_matches!(written, Poll::Ready(Err(error)) if error.kind() == ErrorKind::Timeout);
 }
 
 #[test]
@@ -321,7 +320,7 @@ fn body_does_not_time_out_while_a_slow_reader_makes_progress() {
             false
         });
         let now = testbed.now();
-        assert!(matches!(testbed.layer(1).poll_read(push.request, now), Poll::Ready(Ok(Some(_)))));
+        assert_matches!(testbed.layer(1).poll_read(push.request, now), Poll::Ready(Ok(Some(_))));
     }
     assert!(push.left > 0, "the writer has waited throughout");
 }
@@ -342,7 +341,7 @@ fn reply_to_a_body_outlasts_a_shutdown() {
     // `BodySender::finish` ends the body again before it takes the reply.
     push.write(&mut testbed);
     let reply = testbed.layer(0).poll_push_result(push.call, now);
-    assert!(matches!(reply, Poll::Ready(Ok(reply)) if reply == "stored"));
+    assert_matches!(reply, Poll::Ready(Ok(reply)) if reply == "stored");
 }
 
 /// The one-way delay within a rack.
@@ -488,7 +487,7 @@ fn end_of_the_peers_main_lane_is_reported_at_both_ends() {
     for replica in [0, 1] {
         serve(pair.layer(replica), &Bytes::new());
         pair.end_link(replica, 1, DownReason::Lost(Loss::Reset));
-        assert!(matches!(pair.layer(replica).take_delivery(), Some(Delivery::Down(_))), "replica {replica}");
+        assert_matches!(pair.layer(replica).take_delivery(), Some(Delivery::Down(_)), "replica {replica}");
     }
 }
 
@@ -614,7 +613,7 @@ fn bulk_that_is_discarded_while_the_main_lane_is_down_is_reported_to_its_sender(
         pair.layer(0).try_send(ReplicaId(1), Class::Bulk, vec![7; len].into()).unwrap();
     }
     pair.run(SECOND, |_| false);
-    assert!(matches!(pair.layer(1).take_delivery(), Some(Delivery::Message(..))));
+    assert_matches!(pair.layer(1).take_delivery(), Some(Delivery::Message(..)));
     pair.run(SECOND, |_| false);
 
     assert_eq!(pair.layer(1).disconnect(ReplicaId(0)).len(), 1, "only the bulk lane has a link");
@@ -689,7 +688,7 @@ fn hand_off_aborts_a_stream_although_the_bulk_rate_is_used_up() {
     pair.hand_off(1, Options::default());
     pair.run(100 * MILLISECOND, |_| false);
     let now = pair.now();
-    assert!(matches!(pair.layer(0).poll_read(call, now), Poll::Ready(Err(_))));
+    assert_matches!(pair.layer(0).poll_read(call, now), Poll::Ready(Err(_)));
 }
 
 /// M-58: the pong is behind a frame that takes longer than the patience.
@@ -922,7 +921,7 @@ fn hand_off_reports_a_gap_that_is_still_queued() {
     leave_behind(&mut testbed, 512 * KIB);
     testbed.run(500 * MILLISECOND, |testbed| {
         while let Some(delivery) = testbed.layer(1).take_delivery() {
-            assert!(matches!(delivery, Delivery::Request(..)), "{delivery:?}");
+            assert_matches!(delivery, Delivery::Request(..));
         }
         false
     });

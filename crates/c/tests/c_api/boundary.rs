@@ -1,6 +1,7 @@
 //! The C API called from Rust: invalid arguments, error messages, body ownership and logging.
 #![allow(unsafe_code, reason = "the tests call the C API")]
 
+use std::assert_matches;
 use std::ffi::{CStr, c_char, c_void};
 use std::net::{SocketAddr, TcpListener};
 use std::ptr::{null, null_mut};
@@ -342,7 +343,7 @@ fn denied_command_from_a_standby_closes_the_link() {
             sent += usize::from(peer[0].queue(ReplicaId(0), &header, "").is_ok());
         }
     }
-    assert!(matches!(received.up, Some((7, incarnation)) if incarnation != 0), "{:?}", received.up);
+    assert_matches!(received.up, Some((7, incarnation)) if incarnation != 0);
     assert_eq!((received.frames, received.down.as_deref()), (1, Some("not_permitted")));
     // SAFETY: the object is freed once.
     assert_eq!(unsafe { replink_shard_free(shard) }, ReplinkStatus::Ok);

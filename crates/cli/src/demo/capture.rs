@@ -213,6 +213,7 @@ impl Relay {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     const NAME: &str = "captured";
 
@@ -254,7 +255,7 @@ mod tests {
     fn handshake_bytes_are_neither_searched_nor_counted() {
         let capture = capture_of(&[7; 100], &[&[8; 1000], &[9; 1000]]);
         assert!(capture.verdict(2000).unwrap().contains("the 2000 bytes"));
-        assert!(matches!(capture.verdict(2001), Err(DemoError::NotRecorded { bytes: 2000 })));
+        assert_matches!(capture.verdict(2001), Err(DemoError::NotRecorded { bytes: 2000 }));
     }
 
     #[test]

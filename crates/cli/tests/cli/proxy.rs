@@ -2,6 +2,7 @@
 //! splices a record, or replaces it with a reject.
 #![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
+use std::assert_matches;
 use std::net::SocketAddr;
 
 use crate::support::cluster::Cluster;
@@ -164,7 +165,7 @@ fn any_tampering_ends_a_sealed_link_and_is_reported() {
         primary.poll_until("the link reconnects", |primary| primary.ups == ups + 1);
         assert_eq!(primary.answers.len(), before, "a tampered frame was delivered");
         let reason = primary.downs.last().unwrap();
-        assert!(matches!(reason, DownReason::Lost(Loss::Violation(found)) if *found == error), "{reason:?}");
+        assert_matches!(reason, DownReason::Lost(Loss::Violation(found)) if *found == error);
         assert!(!is_broken_record(&fixture.serve.event("down")));
     }
     assert_eq!(primary.stats().broken_records, [(ReplicaId(1), 2)]);

@@ -54,8 +54,8 @@ fn a_silent_peer_ends_the_link_and_a_waiting_send() {
         };
         assert!(refused.is_gone(), "{refused}");
         assert!(link.sender().flush().await.is_err());
-        assert!(matches!(link.receive().await, Err(LinkEnd::Silent(_))));
-        assert!(matches!(link.receive().await, Err(LinkEnd::Over)));
+        assert_matches!(link.receive().await, Err(LinkEnd::Silent(_)));
+        assert_matches!(link.receive().await, Err(LinkEnd::Over));
     });
 }
 
@@ -128,7 +128,7 @@ fn a_dropped_link_sends_its_queue_and_a_goodbye() {
         for number in 0..50 {
             assert!(accepted.receive().await.unwrap() == numbered(number));
         }
-        assert!(matches!(accepted.receive().await, Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN))));
+        assert_matches!(accepted.receive().await, Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN)));
         sender.flush().await.unwrap();
     });
 }
@@ -154,8 +154,8 @@ fn only_a_link_on_a_retired_key_ends_at_a_reload() {
         join(thread::spawn(move || clone.reload(&new))).await.unwrap();
         assert!(old_accepted.receive().await.unwrap() == numbered(6));
         assert!(old_dialed.receive().await.unwrap() == numbered(5));
-        assert!(matches!(old_dialed.receive().await, Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED))));
-        assert!(matches!(old_accepted.receive().await, Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED))));
+        assert_matches!(old_dialed.receive().await, Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED)));
+        assert_matches!(old_accepted.receive().await, Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED)));
 
         send(&new_dialed.sender(), numbered(1)).await;
         assert_eq!(new_accepted.receive().await.unwrap(), numbered(1));
@@ -173,7 +173,7 @@ fn a_reload_closes_the_link_of_a_removed_peer_and_cannot_turn_authentication_off
         let refused = one.reload(&fixture.config("enabled = false", PATIENT));
         assert_eq!(refused, Err(ReloadError::Fixed("cluster.auth.enabled")));
         one.reload(&fixture.roster(AUTH, PATIENT, |replica| (replica == 1).then_some(""))).unwrap();
-        assert!(matches!(dialed.receive().await, Err(LinkEnd::Left(GoodbyeReason::OPERATOR))));
+        assert_matches!(dialed.receive().await, Err(LinkEnd::Left(GoodbyeReason::OPERATOR)));
     });
 }
 
@@ -204,7 +204,7 @@ fn a_panic_in_the_task_of_a_link_ends_that_link() {
         let (mut dialed, mut accepted) = link(&fixture, &endpoint(&config, 0), &one).await;
         send(&dialed.sender(), sized(0, 1 << 20)).await;
         assert!(!dialed.receive().await.unwrap_err().is_graceful());
-        assert!(matches!(accepted.receive().await, Err(LinkEnd::Io(_))));
+        assert_matches!(accepted.receive().await, Err(LinkEnd::Io(_)));
     });
 }
 

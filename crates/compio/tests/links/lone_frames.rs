@@ -3,6 +3,7 @@
 use futures_lite::future::poll_once;
 use replink_compio::AsyncLink;
 use replink_transport::SendCause;
+use std::assert_matches;
 
 use crate::support::{numbered, on_each_driver, pair, pair_by_hand, send, sized};
 
@@ -77,7 +78,7 @@ fn a_lone_frame_to_a_peer_that_has_gone_fails_the_link() {
                 Err(error) => break error.cause(),
             }
         };
-        assert!(matches!(cause, SendCause::Failed(_) | SendCause::Closed), "{cause}");
+        assert_matches!(cause, SendCause::Failed(_) | SendCause::Closed);
         assert!(!link.receive().await.unwrap_err().is_graceful());
     });
 }

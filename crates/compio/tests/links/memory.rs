@@ -1,5 +1,6 @@
 //! Frames in the server's own buffers, and the memory of an idle link.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use compio::runtime::spawn;
@@ -137,10 +138,10 @@ fn the_buffer_of_a_cut_frame_returns_zeroed() {
                 // The link ends while the kernel has the buffer.
                 one.reload(&fixture.config(AUTH, &format!("{}sealed = \"off\"", heartbeats(10, 50))))
                     .unwrap();
-                assert!(matches!(link.receive().await, Err(LinkEnd::Silent(_))));
+                assert_matches!(link.receive().await, Err(LinkEnd::Silent(_)));
             } else {
                 socket.stream().shutdown(std::net::Shutdown::Write).unwrap();
-                assert!(matches!(link.receive().await, Err(LinkEnd::Truncated)));
+                assert_matches!(link.receive().await, Err(LinkEnd::Truncated));
             }
             wait_until(|| ledger.returned().len() == 1).await;
             assert!(ledger.returned()[0].iter().all(|&byte| byte == 0));

@@ -1,5 +1,6 @@
 //! Links that change threads.
 
+use std::assert_matches;
 use std::thread;
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ fn a_link_moves_under_traffic_in_both_directions() {
                 for number in 0..FRAMES {
                     assert!(staying.receive().await.unwrap() == numbered(number), "frame {number}");
                 }
-                assert!(matches!(staying.receive().await, Err(LinkEnd::Left(_))));
+                assert_matches!(staying.receive().await, Err(LinkEnd::Left(_)));
             });
             let mut link = moving.detach().await.unwrap();
             for round in 0..MOVES {
@@ -107,7 +108,7 @@ fn a_closing_link_moves_with_its_last_frames() {
         yield_now().await;
         elsewhere(driver, moving.detach().await.unwrap(), async |mut link| {
             assert!(link.receive().await.unwrap() == numbered(6));
-            assert!(matches!(link.receive().await, Err(LinkEnd::Left(GoodbyeReason::OPERATOR))));
+            assert_matches!(link.receive().await, Err(LinkEnd::Left(GoodbyeReason::OPERATOR)));
         })
         .await;
     });
@@ -126,6 +127,6 @@ fn a_dropped_detached_link_closes_without_the_help_of_its_old_runtime() {
                 break end;
             }
         };
-        assert!(matches!(end, LinkEnd::Closed), "{end}");
+        assert_matches!(end, LinkEnd::Closed);
     });
 }

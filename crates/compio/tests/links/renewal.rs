@@ -1,5 +1,6 @@
 //! Links that are replaced without a gap, and what an endpoint reports of its links.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -153,7 +154,7 @@ fn a_retired_link_without_a_replacement_closes() {
             retiring.reload(&pair.with_other_key(link)).unwrap();
             let ends = zip(dialed.receive(), accepted.receive()).await;
             let answered = if is_at_dialer { ends.1 } else { ends.0 };
-            assert!(matches!(answered, Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED))), "{answered:?}");
+            assert_matches!(answered, Err(LinkEnd::Left(GoodbyeReason::KEY_RETIRED)));
         };
         Box::pin(zip(retire(true), retire(false))).await;
     });
@@ -173,7 +174,7 @@ fn an_acceptor_that_has_asked_for_a_replacement_waits_until_the_timeout() {
         let start = Instant::now();
         let _newer = pair.link().await;
         let end = accepted.receive().await.unwrap_err();
-        assert!(matches!(end, LinkEnd::Left(GoodbyeReason::SUPERSEDED)), "{end}");
+        assert_matches!(end, LinkEnd::Left(GoodbyeReason::SUPERSEDED));
         assert!(start.elapsed() >= Duration::from_secs(4));
     });
 }
@@ -194,8 +195,8 @@ fn a_replacement_on_another_thread_waits_for_the_older_link() {
         // The server may still be handling that frame, until it receives again.
         sleep(Duration::from_millis(100)).await;
         assert!(!receiving.is_finished());
-        assert!(matches!(older.receive().await, Err(LinkEnd::Left(GoodbyeReason::SUPERSEDED))));
-        assert!(matches!(older.receive().await, Err(LinkEnd::Over)));
+        assert_matches!(older.receive().await, Err(LinkEnd::Left(GoodbyeReason::SUPERSEDED)));
+        assert_matches!(older.receive().await, Err(LinkEnd::Over));
         assert!(join(receiving).await == numbered(1));
     });
 }
@@ -280,7 +281,7 @@ fn a_dead_older_link_holds_its_replacement_back_only_for_the_timeout() {
         let (mut newer, mut sender, _receiver) = link_by_hand(&fixture, &config, &acceptor).await;
         sender.send(&numbered(1).header, numbered(1).body).unwrap();
         let (end, frame) = zip(older.receive(), newer.receive()).await;
-        assert!(matches!(end, Err(LinkEnd::Unanswered(_))), "{end:?}");
+        assert_matches!(end, Err(LinkEnd::Unanswered(_)));
         assert!(frame.unwrap() == numbered(1));
         assert_eq!(acceptor.handle().stats().links_ended, [(ReplicaId(0), "timed_out", 1)]);
     });

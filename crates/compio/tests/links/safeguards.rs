@@ -1,6 +1,7 @@
 //! The limits of `[cluster.auth]` and the socket options, for clones of an endpoint and for streams that are
 //! no socket.
 
+use std::assert_matches;
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 
@@ -34,10 +35,10 @@ fn an_address_outside_allow_is_closed_unread_also_below_tls() {
 
         let _clients = [0, 1].map(|_| TcpStream::connect(fixture.address(1)).unwrap());
         let refused = one.accept(next_socket(&fixture).await).await;
-        assert!(matches!(refused, Err(AcceptFailure::Refused(Refused::NotAllowed))), "{refused:?}");
+        assert_matches!(refused, Err(AcceptFailure::Refused(Refused::NotAllowed)));
         let refused =
             one.accept_over(next_socket(&fixture).await, async |_| panic!("TLS must not begin")).await;
-        assert!(matches!(refused, Err(AcceptFailure::Refused(Refused::NotAllowed))), "{refused:?}");
+        assert_matches!(refused, Err(AcceptFailure::Refused(Refused::NotAllowed)));
     });
 }
 
@@ -51,7 +52,7 @@ fn clones_share_the_limit_on_pending_connections_and_a_dropped_call_frees_its_sl
         let mut pending = Box::pin(one.accept(next_socket(&fixture).await));
         assert!(poll_once(&mut pending).await.is_none());
         let refused = one.clone().accept(next_socket(&fixture).await).await;
-        assert!(matches!(refused, Err(AcceptFailure::Refused(Refused::Address { .. }))), "{refused:?}");
+        assert_matches!(refused, Err(AcceptFailure::Refused(Refused::Address { .. })));
         drop(pending);
         link(&fixture, &endpoint(&config, 0), &one).await;
     });
@@ -69,7 +70,7 @@ fn a_silent_client_times_out_in_the_handshake_and_below_it() {
         let wrapped =
             one.accept_over(next_socket(&fixture).await, async |_| std::future::pending().await).await;
         for failure in [plain.unwrap_err(), wrapped.unwrap_err()] {
-            assert!(matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { .. })), "{failure}");
+            assert_matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { .. }));
         }
     });
 }
@@ -89,7 +90,7 @@ fn a_stream_without_an_address_links_and_warns_of_the_limits_that_it_escapes() {
             dialed.unwrap().close().await.unwrap();
         });
     });
-    assert!(matches!(&warnings[..], [only] if only.contains("cluster.auth.allow")), "{warnings:?}");
+    assert_matches!(&warnings[..], [only] if only.contains("cluster.auth.allow"), "{warnings:?}");
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! the key but violates the protocol. `Forge` computes MACs independently of the library. Rule and section
 //! numbers refer to `docs/internals/protocol.md`.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use replink_frame::{
@@ -70,7 +71,7 @@ fn dialer_refuses_its_own_reflected_hello() {
         let sides = Sides::new(version);
         let (waiting, hello) = sides.dial();
         let error = waiting.receive(hello.bytes()).unwrap_err().error;
-        assert!(matches!(error, DialError::Frame(_)), "{error}");
+        assert_matches!(error, DialError::Frame(_));
         // With the acceptor's command and id, the Hello parses as a challenge, but it has no MAC.
         let mut reflected = *hello.bytes();
         reflected[60] = Command::REPLICA_CHALLENGE.0;
@@ -268,7 +269,7 @@ fn hello_downgraded_to_version_1_is_refused() {
     // An acceptor that allows version 1 answers, but the dialer requested version 2.
     sides.acceptor.min_version = Version::V1;
     let (_, challenge) = sides.answer(downgraded.bytes()).unwrap();
-    assert!(matches!(dial_error(&sides, &challenge), DialError::Version { .. }));
+    assert_matches!(dial_error(&sides, &challenge), DialError::Version { .. });
 }
 
 #[test]
@@ -870,7 +871,7 @@ fn control_counters_must_increase() {
     link.acceptor.0.control_mut().open_control(third.header()).unwrap();
     for late in [first, second] {
         let error = link.acceptor.0.control_mut().open_control(late.header()).unwrap_err();
-        assert!(matches!(error, ControlError::Counter { last: 3, .. }), "{error}");
+        assert_matches!(error, ControlError::Counter { last: 3, .. });
     }
 }
 

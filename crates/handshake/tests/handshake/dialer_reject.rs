@@ -10,6 +10,7 @@ use replink_tests::fixtures::{
 };
 use replink_tests::forge::{Dir, Forge};
 use replink_tests::raw_peer::{Frame, RawPeer, at, command, put};
+use std::assert_matches;
 
 /// A handshake in which the acceptor awaits the Finish and the dialer is about to reject the challenge.
 struct Declined {
@@ -153,7 +154,7 @@ fn reject_with_a_flipped_bit_is_never_authenticated() {
             Ok(reject) => assert!(!reject.authenticated, "bit {bit}: {reject}"),
             // The frame is no longer a well-formed reject, so the acceptor refuses it as a protocol
             // violation.
-            Err(status) => assert!(matches!(status.0, 1 | 2 | 3 | 6 | 14), "bit {bit}: {status}"),
+            Err(status) => assert_matches!(status.0, 1 | 2 | 3 | 6 | 14, "bit {bit}: {status}"),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Checks who may complete the handshake of an introduction, and that it is never taken for a link (I-1,
 //! I-2).
 
+use std::assert_matches;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -141,7 +142,7 @@ fn the_flag_is_unknown_off_the_probe_lane() {
 
         let begun =
             Dialer::new(introducer(2)).begin((), target(1).lane(lane), ChannelBinding::None, fresh(1));
-        assert!(matches!(begun.unwrap_err().error, DialError::Direction { .. }));
+        assert_matches!(begun.unwrap_err().error, DialError::Direction { .. });
         let (waiting, hello) = begin(&introducer(0), target(1).lane(lane));
         let error = waiting.receive(&answer(&opted_in(2), &hello)).unwrap_err().error;
         assert_eq!(error, DialError::WrongPeer { expected: ReplicaId(1), found: ReplicaId(2) });
@@ -246,10 +247,7 @@ fn an_acceptor_that_requires_the_flag_accepts_no_link() {
 fn a_reflected_hello_is_refused() {
     let same_process = dialer_config(1).flags(supports(INTRODUCED));
     let error = introduce(&same_process, 2, &opted_in(1)).unwrap_err();
-    assert!(
-        matches!(error, DialError::Rejected(reject) if reject.status == Status::DUPLICATE_REPLICA),
-        "{error}"
-    );
+    assert_matches!(error, DialError::Rejected(reject) if reject.status == Status::DUPLICATE_REPLICA);
 
     // With another incarnation the Hello gets a Challenge, whose MAC the dialer refuses.
     let disguise = |position, mut frame: Frame| {
@@ -356,7 +354,7 @@ fn failed_call(settings: EndpointSettings, answer: impl Fn(&Frame) -> Frame) -> 
         assert_eq!(hello[at::VERSION], 2);
         answer(hello)
     });
-    assert!(matches!(caller.want(), Want::Done), "the caller tries again");
+    assert_matches!(caller.want(), Want::Done, "the caller tries again");
     caller.finish().unwrap_err()
 }
 
@@ -387,9 +385,9 @@ fn a_caller_tells_a_missing_feature_from_an_acceptor_that_has_not_opted_in() {
     let mut settings = settings();
     settings.flags.required = Flags::EPHEMERAL;
     let error = failed_call(settings.clone(), |hello| answer(&acceptor_config(1), hello));
-    assert!(matches!(error, CallError::Unanswered), "{error}");
+    assert_matches!(error, CallError::Unanswered);
 
     let error = failed_call(settings, |hello| answer(&opted_in(1), hello));
-    assert!(matches!(error, CallError::Dial(DialFailure::Handshake(DialError::Policy { .. }))), "{error}");
+    assert_matches!(error, CallError::Dial(DialFailure::Handshake(DialError::Policy { .. })));
     assert!(error.to_string().contains("cluster.link.forward_secrecy"), "{error}");
 }

@@ -13,6 +13,7 @@ use replink_transport::exchange::{AcceptFailure, DialFailure};
 use replink_transport::mesh::MeshWarning;
 use replink_transport::node::{NodeOptions, RejectedBy, Warning};
 use replink_transport::{Endpoint, EndpointError, EndpointSettings};
+use std::assert_matches;
 
 const POLICIES: [Policy; 3] = [Off, Optional, Required];
 
@@ -160,7 +161,7 @@ fn links_without_flags_are_refused_if_a_flag_is_required() {
             let (dialed, accepted) = shake_hands(&dialing, &answering);
             let Err(AcceptFailure::Rejected(rejection)) = accepted else { panic!("{accepted:?}") };
             assert_eq!(rejection.status, Status::POLICY_MISMATCH, "{setting}");
-            assert!(matches!(dialed, Err(DialFailure::Handshake(DialError::Rejected(_)))), "{dialed:?}");
+            assert_matches!(dialed, Err(DialFailure::Handshake(DialError::Rejected(_))));
 
             settings.version = Version::V1;
             let error = Endpoint::new(settings).unwrap_err();

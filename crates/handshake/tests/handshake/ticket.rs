@@ -1,6 +1,7 @@
 //! Tests of tickets, which carry a link's session state to another process during a hand-off: their format,
 //! and the conditions under which they are refused.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use replink_frame::{Flags, GoodbyeReason, ReplicaId, Version};
@@ -367,7 +368,7 @@ fn ticket_under_a_pair_key_needs_that_pair_key() {
     pairwise.ring = pair_ring(0, 2);
     outcome(ticket.bytes(), &pairwise, LinkKind::V2).unwrap();
     pairwise.ring = pair_ring(0, 1);
-    assert!(matches!(error(ticket.bytes(), &pairwise), TicketError::UnknownKey(_)));
+    assert_matches!(error(ticket.bytes(), &pairwise), TicketError::UnknownKey(_));
 }
 
 #[test]

@@ -194,6 +194,7 @@ fn response(status: StatusCode, kind: &'static str, body: String) -> Response<Fu
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::{Read, Write};
     use std::net::{Shutdown, SocketAddr, TcpStream as Stream};
     use std::thread;
@@ -298,7 +299,7 @@ mod tests {
             // The oldest connections were evicted, and the rest time out.
             for connection in &mut idle {
                 let read = connection.read(&mut [0]).map_err(|error| error.kind());
-                assert!(matches!(read, Ok(0) | Err(io::ErrorKind::ConnectionReset)), "{read:?}");
+                assert_matches!(read, Ok(0) | Err(io::ErrorKind::ConnectionReset));
             }
         });
     }

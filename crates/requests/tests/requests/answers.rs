@@ -1,5 +1,6 @@
 //! `Answers` in isolation: backlogs, ordering, streams and link events.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
@@ -335,7 +336,7 @@ fn answers_given_during_a_renewal_use_the_new_link() {
     let stream = world.stream(1, 2, 4);
     world.queues.borrow_mut().gone.insert(1);
     assert_eq!(world.ask_and_answer(1, 1), Ok(Answered::Kept));
-    assert!(matches!(world.part(stream, false), Err(PartError::Wait(_))));
+    assert_matches!(world.part(stream, false), Err(PartError::Wait(_)));
     assert_eq!(world.renewed(1, 2), [stream]);
     assert_eq!(world.part(stream, false), Ok(()));
     assert_eq!(

@@ -1,6 +1,7 @@
 //! Messengers on loopback. Each shard has a thread that waits as long as `flush` allows, so a lost wake-up
 //! hangs the test.
 
+use std::assert_matches;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -191,13 +192,13 @@ impl Worker {
     #[track_caller]
     fn expect_up(&self, expected: ReplicaId) {
         let next = self.next();
-        assert!(matches!(next, Received::PeerUp(peer) if peer == expected), "{next:?}");
+        assert_matches!(next, Received::PeerUp(peer) if peer == expected);
     }
 
     #[track_caller]
     fn expect_down(&self, expected: ReplicaId) {
         let next = self.next();
-        assert!(matches!(next, Received::PeerDown(peer) if peer == expected), "{next:?}");
+        assert_matches!(next, Received::PeerDown(peer) if peer == expected);
     }
 
     /// Sends a message each way. Nothing else may arrive first.
@@ -383,7 +384,7 @@ fn broadcast_reaches_the_peers_that_are_up_and_names_the_others() {
         let [c] = start(&fixture, C, "");
         a.expect_up(C);
         b.expect_up(C);
-        assert!(matches!([c.next(), c.next()], [Received::PeerUp(_), Received::PeerUp(_)]));
+        assert_matches!([c.next(), c.next()], [Received::PeerUp(_), Received::PeerUp(_)]);
         assert_eq!(broadcast("second"), []);
         assert_eq!([b.next_message(), c.next_message()], [(A, "second".into()), (A, "second".into())]);
         for unknown in [A, ReplicaId(9)] {
@@ -442,7 +443,7 @@ fn stalled_peer_fills_one_class_and_drained_follows() {
                 other => panic!("unexpected {other:?}"),
             }
         }
-        assert!(matches!(a.next(), Received::Drained(B)));
+        assert_matches!(a.next(), Received::Drained(B));
         a.exchange_with(&b);
         wait_until("the queue is empty", || !a.handle.stats().links[0].waits_for_credit);
     });
@@ -461,7 +462,7 @@ fn too_many_requests_are_refused_until_drained() {
         for id in &results[..4096] {
             assert_eq!(a.next_reply(id.unwrap()), Err(ErrorKind::Timeout));
         }
-        assert!(matches!(a.next(), Received::Drained(B)));
+        assert_matches!(a.next(), Received::Drained(B));
     });
 }
 

@@ -1,5 +1,6 @@
 //! `Requests` in isolation: the effect of each reply and link event on the table.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use crate::support::{CLUSTER, COMMANDS, at, plain, read, reply, route};
@@ -35,7 +36,7 @@ fn begin(table: &mut Table, link: u64, waiter: &'static str) -> RequestId {
     let mut header = plain(0);
     let request = table.start(route(link), &mut header, later().parts(4), waiter).unwrap();
     let part = table.take(route(link), &reply(LIFE, read(&header).1, PART, 0));
-    assert!(matches!(part, Ok(Reply::Part { index: 0, .. })), "{part:?}");
+    assert_matches!(part, Ok(Reply::Part { index: 0, .. }));
     request
 }
 
@@ -244,7 +245,7 @@ fn parts_are_delivered_in_order_with_window_updates() {
 fn window_update_moves_to_the_renewed_link() {
     let mut table = table(9);
     let request = start(&mut table, 1, later().parts(1), "a");
-    assert!(matches!(table.take(route(1), &reply(LIFE, 1, PART, 0)), Ok(Reply::Part { .. })));
+    assert_matches!(table.take(route(1), &reply(LIFE, 1, PART, 0)), Ok(Reply::Part { .. }));
     table.consumed(request);
     table.flush(|_, _, body| Err(Unsent::Gone(body)));
     table.link_renewed(LinkId(1), LinkId(2));
@@ -257,7 +258,7 @@ fn stop_moves_to_the_renewed_link() {
     let mut table = table(9);
     let cancelled = start(&mut table, 1, later().parts(1), "a");
     let late = start(&mut table, 1, later().parts(1), "b");
-    assert!(matches!(table.take(route(1), &reply(LIFE, 1, PART, 0)), Ok(Reply::Part { .. })));
+    assert_matches!(table.take(route(1), &reply(LIFE, 1, PART, 0)), Ok(Reply::Part { .. }));
     assert_eq!((table.cancel(cancelled), table.cancel(late)), (Some("a"), Some("b")));
     assert_eq!(table.take(route(1), &reply(LIFE, 2, PART, 0)), Err(Unmatched::Late));
     table.flush(|_, _, body| Err(Unsent::Gone(body)));
@@ -277,7 +278,7 @@ fn part_out_of_order_or_beyond_the_window_breaks_the_stream() {
             if index >= window {
                 table.consumed(request);
             }
-            assert!(matches!(table.take(route(1), &reply(LIFE, 1, PART, index)), Ok(Reply::Part { .. })));
+            assert_matches!(table.take(route(1), &reply(LIFE, 1, PART, index)), Ok(Reply::Part { .. }));
         }
         if taken <= window {
             (0..consumed).for_each(|_| table.consumed(request));

@@ -149,7 +149,7 @@ fn leave_times_out_while_the_peer_keeps_sending() {
             let start = Instant::now();
             near.leave(reason);
             let end = consume_slowly(&mut near, limit).await;
-            assert!(matches!(end, LinkEnd::Unanswered(TIMEOUT)), "{end:?}");
+            assert_matches!(end, LinkEnd::Unanswered(TIMEOUT));
             assert!(start.elapsed() >= limit, "frames are delivered until the deadline");
         }
     });
@@ -164,7 +164,7 @@ fn first_receive_after_the_deadline_gets_only_a_short_grace_period() {
         sleep(2 * TIMEOUT).await;
         near.receive().await.expect("frames that arrived in time are delivered");
         let end = consume_slowly(&mut near, LINGER_TIME_MAX).await;
-        assert!(matches!(end, LinkEnd::Unanswered(_)), "{end:?}");
+        assert_matches!(end, LinkEnd::Unanswered(_));
     });
 }
 
@@ -175,7 +175,7 @@ fn close_times_out_while_the_peer_keeps_sending() {
         flood(far);
         near.leave(FOR_A_FAULT);
         let closed = timeout(GIVE_UP, near.close()).await.expect("close ignored its deadline");
-        assert!(matches!(closed, Err(LinkEnd::Unanswered(_))), "{closed:?}");
+        assert_matches!(closed, Err(LinkEnd::Unanswered(_)));
     });
 }
 
@@ -190,7 +190,7 @@ fn failed_write_ends_the_link_while_the_peer_keeps_sending() {
         // Reading stops at the deadline. The frames in the receive buffer then take a millisecond each.
         let buffered = Duration::from_millis(BLOCK_SIZE as u64 / 1000);
         let end = consume_slowly(&mut near, LINGER_TIME_MAX + buffered).await;
-        assert!(matches!(&end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::BrokenPipe), "{end:?}");
+        assert_matches!(&end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::BrokenPipe);
     });
 }
 
@@ -259,10 +259,7 @@ fn sender_of_a_closing_link_times_out_if_the_peer_does_not_read() {
                 }
             };
             let result = timeout(TIMEOUT + SLACK, waiting).await.expect(call);
-            assert!(
-                matches!(result, Err(SendFailure::Failed(io::ErrorKind::TimedOut))),
-                "{call}: {result:?}"
-            );
+            assert_matches!(result, Err(SendFailure::Failed(io::ErrorKind::TimedOut)), "{call}: {result:?}");
         }
     });
 }
@@ -278,7 +275,7 @@ fn input_after_the_peers_goodbye_is_discarded_only_until_the_deadline() {
         near.receive().await.unwrap(); // The same read also buffers the goodbye.
         near.stream().never_pend(Endless::Trickle);
         let end = near.receive().await;
-        assert!(matches!(end, Err(LinkEnd::Left(_))), "{end:?}");
+        assert_matches!(end, Err(LinkEnd::Left(_)));
     });
 }
 
@@ -294,7 +291,7 @@ fn silence_is_detected_on_a_stream_that_is_never_pending() {
             assert!(near.receive().now_or_never().is_none());
             near.stream().never_pend(endless);
             let end = near.receive().await;
-            assert!(matches!(end, Err(LinkEnd::Silent(_))), "{endless:?}: {end:?}");
+            assert_matches!(end, Err(LinkEnd::Silent(_)), "{endless:?}: {end:?}");
         }
     });
 }
@@ -308,8 +305,9 @@ fn handshake_times_out_on_a_stream_that_is_never_pending() {
             let far = FaultyStream::new(far);
             far.never_pend(endless);
             let result = accept(&acceptor, far).await;
-            assert!(
-                matches!(result, Err(AcceptFailure::Stream(StreamError::TimedOut { .. }))),
+            assert_matches!(
+                result,
+                Err(AcceptFailure::Stream(StreamError::TimedOut { .. })),
                 "{endless:?}: {result:?}"
             );
         }

@@ -1,5 +1,6 @@
 //! `FramedLink` over in-memory pipes: delivery, backpressure, heartbeats and closing.
 
+use std::assert_matches;
 use std::future::{Future, poll_fn, ready};
 use std::io;
 use std::pin::{Pin, pin};
@@ -69,7 +70,7 @@ fn split_link_sends_and_receives_concurrently() {
                         assert_eq!(stream.next().await.unwrap().unwrap(), arrived(view, view as usize));
                     }
                     let end = stream.next().await;
-                    assert!(matches!(end, Some(Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN)))), "{end:?}");
+                    assert_matches!(end, Some(Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN))));
                     assert!(stream.next().await.is_none());
                 }));
             }
@@ -129,7 +130,7 @@ fn cancelled_calls_lose_and_duplicate_no_frames() {
                 assert_eq!(received.unwrap().unwrap(), arrived(view, 100));
             }
             drop(sending.await.unwrap());
-            assert!(matches!(far.next().await, Some(Err(LinkEnd::Closed))));
+            assert_matches!(far.next().await, Some(Err(LinkEnd::Closed)));
         }
     });
 }
@@ -179,7 +180,7 @@ fn full_queue_refuses_frames_and_the_sink_waits() {
         let Err(SendFailure::Refused(refused)) = near.queue(&header, body.clone()) else {
             panic!("not full")
         };
-        assert!(matches!(refused.cause(), SendCause::Backpressure { frames: 3, .. }));
+        assert_matches!(refused.cause(), SendCause::Backpressure { frames: 3, .. });
         assert_eq!(refused.into_frame(), (header, body.clone()));
         // The sink accepts a frame into the overflow slot, and must keep the order.
         let sending = async {
@@ -212,8 +213,8 @@ fn dropped_peer_ends_the_link_as_closed_or_truncated() {
     run(|| async {
         let [near, mut far] = linked(1 << 16, SILENT, SILENT).await;
         drop(near);
-        assert!(matches!(far.receive().await, Err(LinkEnd::Closed)));
-        assert!(matches!(far.receive().await, Err(LinkEnd::Over)));
+        assert_matches!(far.receive().await, Err(LinkEnd::Closed));
+        assert_matches!(far.receive().await, Err(LinkEnd::Over));
         let (header, body) = frame(0, 5);
         assert!(far.send(&header, body).await.is_err());
 
@@ -221,7 +222,7 @@ fn dropped_peer_ends_the_link_as_closed_or_truncated() {
         let (header, body) = frame(0, 5000);
         assert!(timeout(Duration::from_millis(20), near.send(&header, body)).await.is_err());
         drop(near);
-        assert!(matches!(far.receive().await, Err(LinkEnd::Truncated)));
+        assert_matches!(far.receive().await, Err(LinkEnd::Truncated));
     });
 }
 
@@ -247,7 +248,7 @@ fn peer_that_was_not_pinged_does_not_time_out() {
                 let _ = timeout(Duration::from_millis(1), near.receive()).await;
             }
             let end = near.receive().await;
-            assert!(matches!(end, Err(LinkEnd::Silent(_) | LinkEnd::Over)), "{end:?}");
+            assert_matches!(end, Err(LinkEnd::Silent(_) | LinkEnd::Over));
         }
     });
 }
@@ -328,7 +329,7 @@ fn close_times_out_if_the_peer_does_not_answer() {
         let [near, far] = linked(1 << 16, "heartbeat_timeout = \"7s\"\n", SILENT).await;
         let before = Instant::now();
         let closed = near.close().await;
-        assert!(matches!(closed, Err(LinkEnd::Unanswered(_))), "{closed:?}");
+        assert_matches!(closed, Err(LinkEnd::Unanswered(_)));
         assert!(before.elapsed() >= Duration::from_secs(7) && before.elapsed() < Duration::from_secs(8));
         drop(far);
     });
@@ -397,7 +398,7 @@ fn stream_is_read_to_eof_after_the_peers_goodbye() {
             far.queue(&header, body).unwrap();
             let before = Instant::now();
             let end = far.receive().await;
-            assert!(matches!(end, Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN))), "{end:?}");
+            assert_matches!(end, Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN)));
             assert_eq!(far.stream().was_read_to_its_end, ends);
             assert_eq!(before.elapsed().as_secs(), time_limit, "the wait is bounded");
             assert_eq!(near.next().await.unwrap().unwrap(), arrived(1, 300));
@@ -460,6 +461,6 @@ fn a_close_fails_if_the_peer_has_discarded_a_frame() {
         let (header, body) = frame(1, 2000);
         near.queue(&header, body).unwrap();
         let (closed, _) = tokio::join!(near.close(), far.next());
-        assert!(matches!(closed, Err(LinkEnd::Left(GoodbyeReason::FRAME_TOO_LARGE))), "{closed:?}");
+        assert_matches!(closed, Err(LinkEnd::Left(GoodbyeReason::FRAME_TOO_LARGE)));
     });
 }

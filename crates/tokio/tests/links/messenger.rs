@@ -1,5 +1,6 @@
 //! Tests a `Cluster` against a shard with a `Messenger`.
 
+use std::assert_matches;
 use std::thread;
 use std::time::Duration;
 
@@ -105,7 +106,7 @@ fn cluster_and_messenger_exchange_messages_and_requests() {
             let mirror = thread::spawn(|| mirror(drivers::shards(node, 1).remove(0)));
             let options = ClusterOptions::new(own).listener(fixture.listener(own.0)).request_timeout(LONG);
             let (cluster, mut incoming) = Cluster::<Raw>::start(config(), options).await.unwrap();
-            assert!(matches!(incoming.recv().await, Some(Received::PeerUp(_))));
+            assert_matches!(incoming.recv().await, Some(Received::PeerUp(_)));
 
             for len in [1, 5000, 700_000] {
                 let payload = Bytes::from((0..=250).cycle().take(len).collect::<Vec<u8>>());
@@ -115,9 +116,7 @@ fn cluster_and_messenger_exchange_messages_and_requests() {
                     panic!("expected a request")
                 };
                 responder.reply(&request).await.unwrap();
-                assert!(
-                    matches!(incoming.recv().await, Some(Received::Message(_, found)) if found == payload)
-                );
+                assert_matches!(incoming.recv().await, Some(Received::Message(_, found)) if found == payload);
             }
             assert_eq!(cluster.request(peer, &Bytes::new()).await.unwrap_err().kind(), ErrorKind::Dropped);
 
@@ -127,7 +126,7 @@ fn cluster_and_messenger_exchange_messages_and_requests() {
             assert!(stream.next().await.is_none());
 
             cluster.send(peer, &Bytes::new()).await.unwrap();
-            assert!(matches!(incoming.recv().await, Some(Received::PeerDown(_))));
+            assert_matches!(incoming.recv().await, Some(Received::PeerDown(_)));
             cluster.shutdown(LONG).await;
             mirror.join().unwrap();
         }

@@ -1,6 +1,7 @@
 //! Tests of configurations that are built or changed in code. They get the same errors as a file, and never
 //! cause a panic.
 
+use std::assert_matches;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
@@ -321,10 +322,10 @@ fn a_bad_value_is_an_error_and_never_a_panic() {
         assert_eq!((&error.file, error.line), (&None, None));
 
         let refused = Node::with_listener(bad.clone(), options.clone(), listener.try_clone().unwrap());
-        assert!(matches!(refused, Err(BindError::Config(_))), "{errors}");
-        assert!(matches!(Node::bind(bad.clone(), options.clone()), Err(BindError::Config(_))), "{errors}");
+        assert_matches!(refused, Err(BindError::Config(_)), "{errors}");
+        assert_matches!(Node::bind(bad.clone(), options.clone()), Err(BindError::Config(_)), "{errors}");
         let reloaded = shards[0].handle().reload(bad);
-        assert!(matches!(reloaded, Err(ReloadError::Config(_) | ReloadError::Fixed(_))), "{reloaded:?}");
+        assert_matches!(reloaded, Err(ReloadError::Config(_) | ReloadError::Fixed(_)));
     }
 }
 

@@ -1,5 +1,6 @@
 //! [`End`]: one end of a link, which does what the caller of a `LiveLink` does.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::time::Instant;
@@ -119,7 +120,7 @@ impl End {
                 return true;
             }
             Input::End(end) => {
-                assert!(matches!(self.rules.input(&mut self.inbound, || now), Input::End(LinkEnd::Over)));
+                assert_matches!(self.rules.input(&mut self.inbound, || now), Input::End(LinkEnd::Over));
                 assert!(self.rules.refusal().is_some() && !self.rules.has_output());
                 assert!(self.has_heartbeats || !matches!(end, LinkEnd::Silent(_)));
                 self.end = Some(end);

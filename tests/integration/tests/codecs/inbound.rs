@@ -1,6 +1,7 @@
 //! Tests of `Inbound`, the receiving codec. Frames must decode exactly as they were sent, however the bytes
 //! are split, and any protocol violation must end the link.
 
+use std::assert_matches;
 use std::mem;
 
 use bytes::Bytes;
@@ -313,7 +314,7 @@ fn refused(receiving: replink_handshake::Receiving, after: &[u8], bytes: &[u8], 
     let mut inbound = Inbound::new(receiving, limit);
     assert_eq!(inbound.push(after), after.len());
     while let Some(received) = inbound.next().unwrap() {
-        assert!(matches!(received, Received::Frame(_)));
+        assert_matches!(received, Received::Frame(_));
     }
     // The header alone is enough to refuse it.
     assert_eq!(inbound.push(&bytes[..255]), 255);
@@ -477,7 +478,7 @@ fn a_control_frame_before_a_late_reject_makes_it_a_violation() {
     let mut inbound = Inbound::new(receiving, LIMIT);
     inbound.push(sending.ping().unwrap().1.header().bytes());
     inbound.push(&bytes);
-    assert!(matches!(inbound.next(), Ok(Some(Received::Control(ControlMessage::Ping { counter: 1 })))));
+    assert_matches!(inbound.next(), Ok(Some(Received::Control(ControlMessage::Ping { counter: 1 }))));
     let violation = InboundError::HandshakeFrame { command: Command::REPLICA_CHALLENGE };
     assert_eq!(inbound.next().unwrap_err(), violation);
 }
@@ -486,7 +487,7 @@ fn a_control_frame_before_a_late_reject_makes_it_a_violation() {
 fn a_retry_hint_reaches_the_dialer() {
     let (receiving, bytes) = late_reject(Version::V2, Status::BUSY);
     let error = refused(receiving, &[], &bytes, LIMIT);
-    assert!(matches!(error, InboundError::LateReject(reject) if reject.retry_after_ms == 250));
+    assert_matches!(error, InboundError::LateReject(reject) if reject.retry_after_ms == 250);
     assert!(error.to_string().contains("busy (9)"), "{error}");
 }
 
@@ -529,7 +530,7 @@ fn modified_reflected_or_replayed_control_frames_are_refused() {
             (ends_of_link.acceptor.1, ends_of_link.acceptor.0)
         };
         let error = refused(receiving, &[], ping(ours.control_mut()).bytes(), LIMIT);
-        assert!(matches!(error, InboundError::Control(ControlError::Sender { .. })), "{error:?}");
+        assert_matches!(error, InboundError::Control(ControlError::Sender { .. }));
         // Replayed, or in the wrong order.
         for (first, then, last, found) in [(0, 0, 1, 1), (1, 0, 2, 1)] {
             let (sending, receiving) = ends();
@@ -538,7 +539,7 @@ fn modified_reflected_or_replayed_control_frames_are_refused() {
             let mut inbound = Inbound::new(receiving, LIMIT);
             inbound.push(pings[first].bytes());
             inbound.push(pings[then].bytes());
-            assert!(matches!(inbound.next(), Ok(Some(Received::Control(_)))));
+            assert_matches!(inbound.next(), Ok(Some(Received::Control(_))));
             let error = inbound.next().unwrap_err();
             assert_eq!(error, control(ControlError::Counter { last, found }));
         }
@@ -568,9 +569,7 @@ fn frames_before_an_invalid_one_are_delivered() {
     bytes.extend_from_slice(&[0; 256]);
     inbound.push(&bytes);
     for len in 0..5 {
-        assert!(
-            matches!(inbound.next(), Ok(Some(Received::Frame(admitted))) if admitted.body().len() == len)
-        );
+        assert_matches!(inbound.next(), Ok(Some(Received::Frame(admitted))) if admitted.body().len() == len);
     }
     assert!(inbound.next().is_err());
 }

@@ -150,7 +150,7 @@ fn pings_are_one_second_apart_while_a_frame_arrives() {
 fn a_peer_that_is_never_heard_is_silent_after_one_timeout() {
     for mut caller in callers(700, 3000) {
         let end = caller.end();
-        assert!(matches!(end, (3000, LinkEnd::Silent(time)) if time.as_millis() == 3000), "{end:?}");
+        assert_matches!(end, (3000, LinkEnd::Silent(time)) if time.as_millis() == 3000);
     }
 }
 
@@ -160,7 +160,7 @@ fn a_peer_is_silent_one_timeout_after_it_was_last_heard() {
         caller.stay_up_until(2999);
         caller.receive_ping();
         let end = caller.end();
-        assert!(matches!(end, (5999, LinkEnd::Silent(_))), "{end:?}");
+        assert_matches!(end, (5999, LinkEnd::Silent(_)));
     }
 }
 
@@ -170,7 +170,7 @@ fn after_a_pause_of_the_caller_the_peer_has_its_usual_time_to_answer() {
         caller.stay_up_until(0);
         caller.now += Duration::from_secs(10);
         let end = caller.end();
-        assert!(matches!(end, (12_300, LinkEnd::Silent(_))), "{end:?}");
+        assert_matches!(end, (12_300, LinkEnd::Silent(_)));
     }
 }
 
@@ -265,7 +265,7 @@ fn a_link_reads_for_half_a_second_after_a_failed_write() {
         caller.stay_up_until(100);
         caller.link.handle_write_error(ErrorKind::BrokenPipe, caller.now);
         let end = caller.end();
-        assert!(matches!(end, (600, LinkEnd::Io(_))), "{end:?}");
+        assert_matches!(end, (600, LinkEnd::Io(_)));
     }
 }
 
@@ -275,6 +275,6 @@ fn a_peer_has_half_a_second_to_learn_of_its_violation() {
         caller.stay_up_until(100);
         caller.receive(&[0xff; 256]);
         let end = caller.end();
-        assert!(matches!(end, (600, LinkEnd::Violation(_))), "{end:?}");
+        assert_matches!(end, (600, LinkEnd::Violation(_)));
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of receiving frames into the embedder's own buffer type (`OwnMemory`), and of sending from one
 //! buffer.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use replink_frame::{FrameError, HEADER_SIZE};
@@ -125,7 +126,7 @@ fn a_frame_that_the_server_does_not_get_leaves_no_byte_in_its_buffer() {
     let not_taken: Fate = |bytes, inbound| feed(&bytes, inbound).unwrap();
     let tampered: Fate = |mut bytes, inbound| {
         bytes[150_000] ^= 1;
-        assert!(matches!(feed(&bytes, inbound), Err(InboundError::Record(_))));
+        assert_matches!(feed(&bytes, inbound), Err(InboundError::Record(_)));
     };
     let on_every_kind =
         [cut, cut_while_lent, not_taken].into_iter().flat_map(|fate| EVERY_KIND.map(|kind| (kind, fate)));
@@ -165,5 +166,5 @@ fn a_frame_is_sent_from_its_buffer_without_a_copy() {
     let frame = OwnedFrame::from_buffer(buffer).unwrap();
     assert_eq!(frame.body.as_ptr(), body);
     assert_eq!((frame.header, frame.body), plain(5000, 5));
-    assert!(matches!(OwnedFrame::from_buffer([0; 255]), Err(FrameError::Size { found: 255, .. })));
+    assert_matches!(OwnedFrame::from_buffer([0; 255]), Err(FrameError::Size { found: 255, .. }));
 }

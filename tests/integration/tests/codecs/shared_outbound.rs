@@ -4,6 +4,7 @@
 //! The `loom` test binary explores the interleavings of short scenarios. These tests run long scenarios on
 //! real threads.
 
+use std::assert_matches;
 use std::io::{self, IoSlice};
 use std::net::TcpListener;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -119,7 +120,7 @@ fn send_with_retries<W: GatherWrite>(
 ) {
     let (mut header, mut body) = (frame.0, frame.1.clone());
     while let Err(refused) = outbound.send(&header, body) {
-        assert!(matches!(refused.cause(), SendCause::Backpressure { .. }), "{refused}");
+        assert_matches!(refused.cause(), SendCause::Backpressure { .. }, "{refused}");
         (header, body) = refused.into_frame();
         assert!(header == frame.0 && body == frame.1 && body.as_ptr() == frame.1.as_ptr());
         *refusals += 1;
@@ -375,7 +376,7 @@ fn queue_all_stops_at_the_first_frame_that_does_not_fit() {
         let (outbound, _inbound, _asked) = share(LinkKind::V2, limits, socket);
         let mut frames = (0..100).map(|sequence| numbered(0, sequence, 5));
         let refused = outbound.queue_all(&mut frames).unwrap_err();
-        assert!(matches!(refused.cause(), SendCause::Backpressure { .. }));
+        assert_matches!(refused.cause(), SendCause::Backpressure { .. });
         let (header, body) = numbered(0, capacity, 5);
         assert!(refused.into_frame() == (header, body), "the error returns the original frame");
         assert_eq!(outbound.stats().queued_frames, capacity as usize);
@@ -534,7 +535,7 @@ fn many_threads_to_a_slow_reader_over_tcp() {
                         let mut refusals = 0;
                         let frame = numbered(sender, sequence, len);
                         if let Err(error) = outbound.send(&frame.0, frame.1.clone()) {
-                            assert!(matches!(error.cause(), SendCause::Backpressure { .. }), "{error}");
+                            assert_matches!(error.cause(), SendCause::Backpressure { .. }, "{error}");
                             let _ = refused.send(());
                             send_with_retries(outbound, &frame, &mut refusals);
                         }

@@ -4,6 +4,7 @@
 //! The test takes down the only interface of its own network namespace, and is skipped if it cannot create
 //! one.
 
+use std::assert_matches;
 use std::io;
 use std::process::Command;
 use std::thread;
@@ -40,10 +41,7 @@ fn vanish() {
         for mut receiver in [receives_nothing, receives] {
             scope.spawn(move || {
                 let end = end_of(&mut receiver, began);
-                assert!(
-                    matches!(&end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::TimedOut),
-                    "{end:?}"
-                );
+                assert_matches!(&end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::TimedOut);
                 assert!(began.elapsed() > Duration::from_secs(15), "after {:?}", began.elapsed());
             });
         }

@@ -1,6 +1,7 @@
 //! Tests of a close that runs out of time while the link's shard is busy. That shard's input decides the
 //! reason (D-14).
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,7 +85,7 @@ fn statistics_count_a_frame_that_is_taken_after_the_close() {
             server.poll_shard(0, Duration::ZERO);
             server.shards[0].is_stopped()
         });
-        assert!(matches!(events.next(), Some(Event::Frame { .. })));
+        assert_matches!(events.next(), Some(Event::Frame { .. }));
 
         server.shards.push(busy);
         poll_until(&mut replicas, "shard 1 has stopped", |_| {

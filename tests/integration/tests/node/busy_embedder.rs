@@ -91,7 +91,7 @@ fn stall_within_busy_max_keeps_the_links() {
 fn stall_beyond_busy_max_loses_the_link() {
     with_growing_times(|scale| {
         let [downs, _] = work_on_a_frame(Duration::from_millis(200), scale);
-        assert!(matches!(downs[..], [DownReason::Lost(Loss::Silent(_)), ..]), "{downs:?}");
+        assert_matches!(downs[..], [DownReason::Lost(Loss::Silent(_)), ..], "{downs:?}");
     });
 }
 
@@ -122,10 +122,7 @@ fn reported_silence_excludes_time_without_polling() {
         node[0].poll_shard(0, Duration::ZERO);
         poll_until(&mut node, "the link has timed out", |node| node[0].downs().count() == 1);
         let reason = node[0].downs().next().unwrap().reason;
-        assert!(
-            matches!(reason, DownReason::Lost(Loss::Silent(silence)) if silence <= observed_for),
-            "{reason:?}"
-        );
+        assert_matches!(reason, DownReason::Lost(Loss::Silent(silence)) if silence <= observed_for);
     });
 }
 

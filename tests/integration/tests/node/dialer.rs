@@ -1,5 +1,6 @@
 //! Tests of a dialing node against acceptors that misbehave or reject it.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use replink_frame::{Command, ReplicaId, Status};
@@ -140,7 +141,7 @@ fn late_reject_without_a_mac_is_a_violation_and_its_status_is_ignored() {
         poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
         let reason = node[0].downs().next().unwrap().reason;
         let violation = InboundError::HandshakeFrame { command: Command::REPLICA_CHALLENGE };
-        assert!(matches!(reason, DownReason::Lost(Loss::Violation(found)) if found == violation), "{reason}");
+        assert_matches!(reason, DownReason::Lost(Loss::Violation(found)) if found == violation);
         assert!(!reason.to_string().contains("duplicate"), "{reason}");
         assert_eq!(node[0].refusals().count(), 0, "a forged late reject was reported");
         assert_connects(&fixture, &mut node);

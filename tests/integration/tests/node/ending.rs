@@ -1,5 +1,6 @@
 //! Tests of `Handle::end_link` on real sockets. The simulation calls it beside renewals, moves and hand-offs.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use replink_frame::{GoodbyeReason, ReplicaId};
@@ -106,7 +107,7 @@ fn a_link_without_goodbyes_closes_at_once() {
             replicas[judge].handle().end_link(link);
             await_reconnect(&mut replicas, 2);
             assert_eq!(reasons(&replicas[judge]), [ENDED]);
-            assert!(matches!(reasons(&replicas[peer])[..], [DownReason::Lost(_)]));
+            assert_matches!(reasons(&replicas[peer])[..], [DownReason::Lost(_)]);
         }
     });
 }

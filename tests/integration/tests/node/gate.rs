@@ -1,5 +1,6 @@
 //! Tests of a node's admission control: the allow list, limits on pending handshakes, timeouts and floods.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use replink_frame::{Flags, GoodbyeReason, ReplicaId, Status};
@@ -224,7 +225,7 @@ fn node_still_serves_after_each_bad_dialer() {
         assert_eq!(goodbye_reason, GoodbyeReason::FRAME_TOO_LARGE.0);
         assert!(is_over(&mut node, &mut bad));
         let reason = node[0].downs().last().unwrap().reason;
-        assert!(matches!(reason, DownReason::Lost(Loss::Violation(_))), "{reason}");
+        assert_matches!(reason, DownReason::Lost(Loss::Violation(_)));
         assert_serves(&fixture, &mut node);
     });
 }
@@ -283,7 +284,7 @@ fn dialer_refuses_a_node_with_the_wrong_id() {
             )
             .unwrap_err()
         });
-        assert!(matches!(failure, DialFailure::Handshake(DialError::WrongPeer { .. })), "{failure:?}");
+        assert_matches!(failure, DialFailure::Handshake(DialError::WrongPeer { .. }));
         assert_serves(&fixture, &mut node);
     });
 }

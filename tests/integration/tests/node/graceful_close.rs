@@ -1,5 +1,6 @@
 //! Tests that a graceful close loses no frames, and that a peer at fault receives the reason (C-3).
 
+use std::assert_matches;
 use std::thread;
 use std::time::Duration;
 
@@ -32,12 +33,9 @@ fn closing_node_still_delivers_incoming_frames() {
         let message = poll_while(&mut node, || receive_control(&mut receiver));
         assert_eq!(message, ControlMessage::Goodbye(GoodbyeReason::SHUTDOWN));
         let end = poll_while(&mut node, || receive(&mut receiver).unwrap_err());
-        assert!(
-            matches!(end, LinkEnd::Left(GoodbyeReason::SHUTDOWN)),
-            "expected the end of the link: {end:?}"
-        );
+        assert_matches!(end, LinkEnd::Left(GoodbyeReason::SHUTDOWN), "expected the end of the link: {end:?}");
         let refused = node[0].handle().send(ReplicaId(0), &prepare(9, 0), Bytes::new()).unwrap_err();
-        assert!(matches!(refused.cause(), SendCause::NotConnected | SendCause::Leaving));
+        assert_matches!(refused.cause(), SendCause::NotConnected | SendCause::Leaving);
         poll_while(&mut node, || {
             for view in 0..20 {
                 sender.send(&prepare(view, LARGE_BODY), vec![1; LARGE_BODY]).unwrap();
@@ -50,7 +48,7 @@ fn closing_node_still_delivers_incoming_frames() {
         let reason = node[0].downs().next().unwrap().reason;
         assert_eq!(reason, DownReason::Ended(GoodbyeReason::SHUTDOWN));
         let last = node[0].seen.iter().rposition(|seen| matches!(seen, Seen::Frame(..))).unwrap();
-        assert!(matches!(node[0].seen[last + 1], Seen::Down(_)), "Down must follow the last frame");
+        assert_matches!(node[0].seen[last + 1], Seen::Down(_), "Down must follow the last frame");
     });
 }
 
@@ -160,9 +158,9 @@ fn node_flushes_its_queue_before_answering_a_goodbye() {
         });
         assert!(views.into_iter().eq(0..20));
         let message = poll_while(&mut node, || receive_control(&mut receiver));
-        assert!(matches!(message, ControlMessage::Goodbye(_)), "{message:?}");
+        assert_matches!(message, ControlMessage::Goodbye(_));
         let end = poll_while(&mut node, || receive(&mut receiver).unwrap_err());
-        assert!(matches!(end, LinkEnd::Left(_)), "{end:?}");
+        assert_matches!(end, LinkEnd::Left(_));
     });
 }
 
@@ -237,7 +235,7 @@ fn oversized_frame_is_answered_with_frame_too_large() {
             assert_eq!(message, ControlMessage::Goodbye(GoodbyeReason::FRAME_TOO_LARGE));
             poll_until(&mut node, "the link is down", |node| node[0].downs().count() == 1);
             let reason = node[0].downs().next().unwrap().reason;
-            assert!(matches!(reason, DownReason::Lost(Loss::Violation(_))), "{reason:?}");
+            assert_matches!(reason, DownReason::Lost(Loss::Violation(_)));
             // The failed link must not block the peer's next one.
             drop((sender, receiver));
             let _again = dialed(&fixture, &mut node, 5);

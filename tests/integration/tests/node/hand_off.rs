@@ -1,6 +1,7 @@
 //! Tests of hot upgrades: a node hands off its links to a new process under traffic, without the peers
 //! noticing.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::net::Shutdown;
@@ -70,12 +71,9 @@ fn send(from: &Replica, to: u8, lane: u16, sent: &mut BTreeMap<(u8, u8, u16), u3
         }
         Err(error) => {
             let cause = error.cause();
-            assert!(
-                matches!(
-                    cause,
-                    SendCause::Backpressure { .. } | SendCause::NotConnected | SendCause::HandedOff
-                ),
-                "{cause:?}"
+            assert_matches!(
+                cause,
+                SendCause::Backpressure { .. } | SendCause::NotConnected | SendCause::HandedOff
             );
             false
         }
@@ -187,7 +185,7 @@ fn successor_may_be_configured_with_another_own_address() {
         assert_eq!(replicas[0].handle().reload(moved(2)), Ok(()));
         // If the configured address is the one that the listener is bound to, a reload cannot change it.
         upgrade_first(&mut replicas, fixture.config(AUTH, FAST_RECONNECT));
-        assert!(matches!(replicas[0].handle().reload(moved(2)), Err(ReloadError::Fixed(_))));
+        assert_matches!(replicas[0].handle().reload(moved(2)), Err(ReloadError::Fixed(_)));
     });
 }
 
@@ -297,7 +295,7 @@ fn late_shard_loses_only_its_own_links() {
         if matches!(handed.lost[..], [HandOffError::Late, HandOffError::Late]) {
             timed_out("the shard that the test polls was late too");
         }
-        assert!(matches!((handed.links, &handed.lost[..]), (1, [HandOffError::Late])), "{handed:?}");
+        assert_matches!((handed.links, &handed.lost[..]), (1, [HandOffError::Late]), "{handed:?}");
         let node = taking.join().unwrap().unwrap();
         replicas.push(Replica::of(ReplicaId(0), replink_tests::drivers::shards(node, 1)));
         let (mut old, mut peers) = (replicas.remove(0), replicas);
@@ -349,7 +347,7 @@ fn hand_off_is_refused_after_shutdown() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         replicas[0].handle().shutdown();
         let handed = replicas[0].handle().hand_over(&ours, test_deadline());
-        assert!(matches!(handed, Err(HandOverError::Stopping)), "{handed:?}");
+        assert_matches!(handed, Err(HandOverError::Stopping));
         theirs.set_nonblocking(true).unwrap();
         assert!((&theirs).read(&mut [0]).is_err(), "data was sent to the successor");
     });
@@ -469,7 +467,7 @@ fn hand_off_to_another_replica_or_cluster_is_refused() {
             });
             let refused = HandOffError::Refused(RefusalCode::NODE);
             assert_eq!(given.unwrap_err().to_string(), HandOverError::NotBegun(refused).to_string());
-            assert!(matches!(taken, Err(TakeOverError::HandOff(HandOffError::Another { .. }))), "{taken:?}");
+            assert_matches!(taken, Err(TakeOverError::HandOff(HandOffError::Another { .. })));
         }
         assert!(replicas.iter().all(|replica| replica.links() == 2 && replica.downs().count() == 0));
     });
@@ -525,8 +523,8 @@ fn successor_keeps_no_link_from_an_incomplete_transfer() {
         predecessor.link(link, inbound, outbound).unwrap();
         ours.shutdown(Shutdown::Both).unwrap();
         let taken = taking.join().unwrap();
-        assert!(matches!(taken, Err(TakeOverError::HandOff(HandOffError::Closed))), "{taken:?}");
-        assert!(matches!(receive(&mut receiver), Err(LinkEnd::Closed)));
+        assert_matches!(taken, Err(TakeOverError::HandOff(HandOffError::Closed)));
+        assert_matches!(receive(&mut receiver), Err(LinkEnd::Closed));
     });
 }
 
@@ -613,8 +611,9 @@ fn slow_handshake_gets_the_time_of_a_drain() {
 fn handshake_that_outlasts_a_hand_off_is_reported_with_its_lane() {
     with_watchdog(|| {
         let done = hand_off_during_a_handshake(None, Duration::from_secs(8));
-        assert!(
-            matches!(done.lost[..], [HandOffError::Unfinished { peer: ReplicaId(0), lane: 0 }]),
+        assert_matches!(
+            done.lost[..],
+            [HandOffError::Unfinished { peer: ReplicaId(0), lane: 0 }],
             "{done:?}"
         );
     });

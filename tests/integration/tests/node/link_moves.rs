@@ -1,5 +1,6 @@
 //! Tests of moving links between shards under full load.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -72,7 +73,7 @@ fn send(handle: &Handle, to: ReplicaId, stream: u32, observer: &Observer, done: 
         loop {
             let drained = observer.drained.load(Ordering::SeqCst);
             let Err(error) = handle.send(to, &header, body) else { break };
-            assert!(matches!(error.cause(), SendCause::Backpressure { .. }), "{error}");
+            assert_matches!(error.cause(), SendCause::Backpressure { .. }, "{error}");
             (header, body) = error.into_frame();
             // Retry only after a `Drained` event, so that a missing event fails the test.
             wait_until("Drained is emitted", || observer.drained.load(Ordering::SeqCst) > drained);

@@ -2,6 +2,7 @@
 //!
 //! Also holds the helpers with which other modules set up a single accepting node.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -104,7 +105,7 @@ fn a_newer_link_of_the_same_process_takes_over() {
         let message = poll_while(&mut node, || receive_control(&mut old));
         assert_eq!(message, ControlMessage::Goodbye(GoodbyeReason::SUPERSEDED));
         let end = poll_while(&mut node, || receive(&mut old).unwrap_err());
-        assert!(matches!(end, LinkEnd::Left(GoodbyeReason::SUPERSEDED)), "{end:?}");
+        assert_matches!(end, LinkEnd::Left(GoodbyeReason::SUPERSEDED));
         // C-3: frames on the old link are delivered before those already sent on the new link.
         poll_while(&mut node, || {
             before.send(&prepare(1, 0), Bytes::new()).unwrap();
@@ -272,7 +273,7 @@ fn a_standby_may_not_send_what_is_denied() {
         let message = poll_while(&mut replicas, || receive_control(&mut receiver));
         assert_eq!(message, ControlMessage::Goodbye(GoodbyeReason::NOT_PERMITTED)); // C-3
         let end = poll_while(&mut replicas, || receive(&mut receiver).unwrap_err());
-        assert!(matches!(end, LinkEnd::Left(GoodbyeReason::NOT_PERMITTED)), "{end:?}");
+        assert_matches!(end, LinkEnd::Left(GoodbyeReason::NOT_PERMITTED));
 
         // A standby node refuses to send the command, and keeps its link.
         let [one] = replicas;

@@ -1,5 +1,6 @@
 //! Tests of which shard owns each link, and on which lane each shard sends.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -106,7 +107,7 @@ fn unread_lane_does_not_block_other_lanes() {
             }
             replicas[0].poll(Duration::ZERO);
         };
-        assert!(matches!(error.cause(), SendCause::Backpressure { frames: 4, .. }), "{error:?}");
+        assert_matches!(error.cause(), SendCause::Backpressure { frames: 4, .. }, "{error:?}");
         let mut sent = 0;
         while replicas[1].frames().count() < before + 50 {
             if handle.send((ReplicaId(1), 0), &prepare(sent, body.len()), body.clone()).is_ok() {

@@ -1,6 +1,7 @@
 //! Tests the setting `post_quantum` on nodes, and what may happen to a node between the two KEM records
 //! (K-6).
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
@@ -87,10 +88,7 @@ impl Stalled {
     fn assert_refused(self, node: &mut [Replica], status: Status) {
         let (_sender, mut receiver) = self.release_with_a_frame();
         let end = poll_while(node, || receive(&mut receiver)).unwrap_err();
-        assert!(
-            matches!(end, LinkEnd::Violation(InboundError::LateReject(reject)) if reject.status == status),
-            "{end}"
-        );
+        assert_matches!(end, LinkEnd::Violation(InboundError::LateReject(reject)) if reject.status == status);
         assert_eq!(node[0].frames().count(), 0);
     }
 }

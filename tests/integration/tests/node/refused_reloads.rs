@@ -6,6 +6,7 @@ use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT, Replica, Seen, connec
 use replink_tests::watchdog::with_watchdog;
 use replink_transport::Config;
 use replink_transport::node::{NodeOptions, ReloadError};
+use std::assert_matches;
 
 /// Returns a configuration whose roster has the first `count` replicas.
 fn first(fixture: &ClusterFixture, count: u8, auth: &str) -> Config {
@@ -24,7 +25,7 @@ fn one_reload_removes_at_most_one_voter() {
     let demoted = fixture.roster(AUTH, "", |id| Some(if id < 3 { "" } else { "role = 'standby'" }));
     for config in [first(&fixture, 3, AUTH), demoted] {
         let error = node.handle().reload(config).unwrap_err();
-        assert!(matches!(error, ReloadError::Unsafe(_)), "{error}");
+        assert_matches!(error, ReloadError::Unsafe(_));
         assert!(error.to_string().contains("2 of the 5 voters"), "{error}");
     }
     for count in [4, 3, 2, 1] {

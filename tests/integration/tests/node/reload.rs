@@ -1,5 +1,6 @@
 //! Tests of reloading the configuration of a running node, and of shutdown.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -341,7 +342,7 @@ fn reload_of_a_fixed_setting_is_refused_and_has_no_effect() {
         }
         let without = fixture.roster(AUTH, FAST_RECONNECT, |id| (id != 0).then_some(""));
         let error = handle.reload(without).unwrap_err();
-        assert!(matches!(error, ReloadError::Config(_)), "the node is not on the roster: {error}");
+        assert_matches!(error, ReloadError::Config(_), "the node is not on the roster: {error}");
         let mut another = fixture.config(AUTH, FAST_RECONNECT);
         another.replica_id = Some(ReplicaId(1));
         let refusal = handle.reload(another).unwrap_err();
@@ -431,7 +432,7 @@ fn reload_applies_the_limits() {
         poll_until(&mut node, "the link is down", |node| node[0].links() == 0);
         let _link = poll_while(&mut node, || fixture.dial(&endpoint, 1, 1).unwrap());
         poll_until(&mut node, "the link is up again", |node| node[0].links() == 1);
-        assert!(matches!(send(&node[0]).unwrap_err().cause(), SendCause::Frame(_)));
+        assert_matches!(send(&node[0]).unwrap_err().cause(), SendCause::Frame(_));
     });
 }
 
@@ -455,7 +456,7 @@ fn a_shutdown_sends_what_is_queued_and_then_says_goodbye() {
         handle.shutdown();
         poll_until(&mut node, "the node is closing its link", |node| node[0].links() == 0);
         let cause = handle.send(ReplicaId(0), &prepare(99, 0), Bytes::new()).unwrap_err().cause();
-        assert!(matches!(cause, SendCause::NotConnected | SendCause::Leaving), "{cause}");
+        assert_matches!(cause, SendCause::NotConnected | SendCause::Leaving);
         poll_while(&mut node, || {
             for view in 0..60 {
                 let frame = receive(&mut receiver).unwrap().frame();

@@ -1,5 +1,6 @@
 //! Tests of sending through a node: ordering, backpressure, shared bodies and invalid frames.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -94,7 +95,7 @@ fn drained_is_emitted_for_every_blocked_sender() {
                         loop {
                             let before = drained.load(Ordering::SeqCst);
                             let Err(error) = handle.send(ReplicaId(1), &header, body) else { break };
-                            assert!(matches!(error.cause(), SendCause::Backpressure { .. }), "{error}");
+                            assert_matches!(error.cause(), SendCause::Backpressure { .. }, "{error}");
                             (header, body) = error.into_frame();
                             wait_until("Drained is emitted", || drained.load(Ordering::SeqCst) > before);
                         }
@@ -138,7 +139,7 @@ fn invalid_sends_are_refused_and_the_link_stays_up() {
             let error = handle.send(ReplicaId(to), &prepare(1, announced), vec![0; given]).unwrap_err();
             error.cause()
         };
-        assert!(matches!(cause(1, 4096, 4096), SendCause::Frame(_)), "above max_frame_size");
+        assert_matches!(cause(1, 4096, 4096), SendCause::Frame(_), "above max_frame_size");
         assert_eq!(cause(1, 10, 9), SendCause::BodyLength { announced: 10, given: 9 });
         assert_eq!(cause(7, 0, 0), SendCause::NotConnected, "not on the roster");
         assert_eq!(cause(0, 0, 0), SendCause::NoSuchLink, "itself");

@@ -1,6 +1,7 @@
 //! Tests of the warnings that a node logs if its server does not poll a shard, or sends a frame that is too
 //! large.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::process::{self, Command};
 use std::task::{Context, Poll, Waker};
@@ -63,7 +64,7 @@ fn a_shard_that_is_not_polled_is_named_once() {
             poll_first_shard(&mut replica, Duration::from_millis(100));
         }
         poll_first_shard(&mut replica, Duration::from_secs(2));
-        assert!(matches!(&late_polls()[..], [text] if text.contains("shard 1 has")), "{:?}", late_polls());
+        assert_matches!(&late_polls()[..], [text] if text.contains("shard 1 has"), "{:?}", late_polls());
     });
 }
 
@@ -174,9 +175,7 @@ fn every_way_to_send_logs_an_oversized_frame_once() {
             };
             assert_eq!(refuse(1, 2), [""; 0], "another mistake is not logged");
             let first = refuse(70_000, 70_000);
-            assert!(
-                matches!(&first[..], [text] if text.contains("70256 bytes") && text.contains("max_frame_size"))
-            );
+            assert_matches!(&first[..], [text] if text.contains("70256 bytes") && text.contains("max_frame_size"));
             assert_eq!(refuse(70_000, 70_000), [""; 0]);
         }
     });

@@ -1,5 +1,6 @@
 //! Warnings about setups that load but cannot work, and listening on both address families.
 
+use std::assert_matches;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -52,10 +53,7 @@ fn a_node_that_listens_on_the_wrong_family_warns_at_start() {
     let config = lone_replica("127.0.0.1:7400", "[::1]:7400");
     let mut replica = Replica::start(&fixture, config, NodeOptions::new(ReplicaId(0)), 1);
     let warnings = warnings(&mut replica, "own_address");
-    assert!(
-        matches!(&warnings[..], [warning] if warning.to_string().contains("cluster.listen")),
-        "{warnings:?}"
-    );
+    assert_matches!(&warnings[..], [warning] if warning.to_string().contains("cluster.listen"), "{warnings:?}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! Each attack must fail with the right error, and must not affect the next honest peer.
 
+use std::assert_matches;
 use std::io::{self, Read, Write};
 use std::ops::RangeInclusive;
 use std::thread;
@@ -84,8 +85,8 @@ impl Target {
         }
         let target = DialTarget::new(ReplicaId(ACCEPTOR));
         drop(blocking::connect(&self.honest, target, &[self.server.address()], test_deadline()).unwrap());
-        assert!(matches!(self.server.event(), Event::Up(_)));
-        assert!(matches!(self.server.end(), LinkEnd::Closed));
+        assert_matches!(self.server.event(), Event::Up(_));
+        assert_matches!(self.server.end(), LinkEnd::Closed);
     }
 
     /// Runs an attack that must fail during the handshake, and returns the server's error.
@@ -130,7 +131,7 @@ impl Target {
         assert_eq!(challenge[at::STATUS], 0);
         let finish = peer.finish(&hello, &challenge);
         link.send(&finish);
-        assert!(matches!(self.server.event(), Event::Up(up) if up.replica == ReplicaId(1)));
+        assert_matches!(self.server.event(), Event::Up(up) if up.replica == ReplicaId(1));
         (link, peer.session(&hello, &challenge, &finish))
     }
 
@@ -157,14 +158,14 @@ fn well_behaved_raw_dialer_is_accepted() {
         let target = Target::new();
         let (mut link, session) = target.link();
         link.send(&insider().control(&session, "dialer->acceptor", command::PING, 1, 0));
-        assert!(matches!(target.server.event(), Event::Control(ControlMessage::Ping { counter: 1 })));
+        assert_matches!(target.server.event(), Event::Control(ControlMessage::Ping { counter: 1 }));
         // The pong must match section 4 of the protocol byte for byte. The server is replica 3, release 7.
         let pong = link.read();
         let acceptor = RawPeer::new(ACCEPTOR, SECRET);
         let expected = acceptor.control_of(&session, "acceptor->dialer", command::PONG, 1, 1, 7);
         assert_eq!(pong, expected);
         drop(link);
-        assert!(matches!(target.server.end(), LinkEnd::Closed));
+        assert_matches!(target.server.end(), LinkEnd::Closed);
         target.assert_still_serves();
     });
 }
@@ -180,10 +181,8 @@ fn incomplete_hello_reports_close_or_timeout() {
                 link.send(&hello[..sent]);
                 link.stop_sending();
             });
-            assert!(
-                matches!(failure, AcceptFailure::Stream(StreamError::Closed { step: Step::Hello, received })
-                if received == sent)
-            );
+            assert_matches!(failure, AcceptFailure::Stream(StreamError::Closed { step: Step::Hello, received })
+                if received == sent);
             assert_eq!(
                 failure.to_string(),
                 format!(
@@ -196,10 +195,8 @@ fn incomplete_hello_reports_close_or_timeout() {
                 assert!(link.is_over());
             });
             expect_no_timeout_before(Step::Hello, sent, &failure);
-            assert!(
-                matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received })
-                if received == sent)
-            );
+            assert_matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received })
+                if received == sent);
             assert!(
                 failure
                     .to_string()
@@ -226,19 +223,15 @@ fn incomplete_finish_reports_close_or_timeout() {
                 begin(link);
                 link.stop_sending();
             });
-            assert!(
-                matches!(failure, AcceptFailure::Stream(StreamError::Closed { step: Step::Finish, received })
-                if received == sent)
-            );
+            assert_matches!(failure, AcceptFailure::Stream(StreamError::Closed { step: Step::Finish, received })
+                if received == sent);
             let failure = target.refuses(|link| {
                 begin(link);
                 assert!(link.is_over());
             });
             expect_no_timeout_before(Step::Finish, sent, &failure);
-            assert!(
-                matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { step: Step::Finish, received })
-                if received == sent)
-            );
+            assert_matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { step: Step::Finish, received })
+                if received == sent);
             assert!(failure.to_string().contains("of the peer's finish"), "{failure}");
         }
     });
@@ -254,7 +247,7 @@ fn acceptor_stops_waiting_for_a_rejected_peer_to_close() {
         let (endpoint, began) = (endpoint(ACCEPTOR, AUTH), Instant::now());
         let failure =
             blocking::accept(Link::new(ours).unwrap(), &endpoint, Availability::Open, test_deadline());
-        assert!(matches!(failure, Err(AcceptFailure::Rejected(_))), "{failure:?}");
+        assert_matches!(failure, Err(AcceptFailure::Rejected(_)));
         assert!(began + TEST_TIME_MAX / 4 > Instant::now(), "accept waited for the deadline");
     });
 }
@@ -266,10 +259,10 @@ fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
         let peer = insider();
         let failure = target.refuses(|link| assert!(link.drip(&peer.hello(), DRIP_PAUSE * scale) < 256));
         expect_no_timeout_before(Step::Hello, 1, &failure);
-        assert!(matches!(
+        assert_matches!(
             failure,
             AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received: 1..=254 })
-        ));
+        );
 
         // The deadline also covers the Finish.
         let failure = target.refuses(|link| {
@@ -279,7 +272,7 @@ fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
             assert!(link.drip(&[0; 256], DRIP_PAUSE * scale) < 256);
         });
         expect_no_timeout_before(Step::Finish, 0, &failure);
-        assert!(matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { step: Step::Finish, .. })));
+        assert_matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { step: Step::Finish, .. }));
     });
 }
 
@@ -304,8 +297,8 @@ fn garbage_is_rejected_as_an_unknown_command() {
             link.send(http);
             link.stop_sending();
         });
-        assert!(matches!(failure, AcceptFailure::Stream(StreamError::Closed { step: Step::Hello, received })
-            if received == http.len()));
+        assert_matches!(failure, AcceptFailure::Stream(StreamError::Closed { step: Step::Hello, received })
+            if received == http.len());
     });
 }
 
@@ -492,9 +485,9 @@ fn replayed_handshake_is_rejected() {
         let challenge = link.read();
         let finish = peer.finish(&hello, &challenge);
         link.send(&finish);
-        assert!(matches!(target.server.event(), Event::Up(_)));
+        assert_matches!(target.server.event(), Event::Up(_));
         drop(link);
-        assert!(matches!(target.server.end(), LinkEnd::Closed));
+        assert_matches!(target.server.end(), LinkEnd::Closed);
 
         target.rejects(Status::MAC_MISMATCH, Status::MAC_MISMATCH, |link| {
             link.send(&hello);
@@ -535,11 +528,11 @@ fn version_1_rejects_forged_and_malformed_finishes() {
         let challenge = link.read();
         assert_eq!(challenge[at::VERSION..], [0; 63]);
         link.send(&peer.finish(&hello, &challenge));
-        assert!(matches!(target.server.event(), Event::Up(up) if up.version == Version::V1));
+        assert_matches!(target.server.event(), Event::Up(up) if up.version == Version::V1);
         // H-13
         link.send(&peer.frame(command::PING));
         let end = target.server.end();
-        assert!(matches!(end, LinkEnd::Violation(InboundError::Control(ControlError::NotOnThisLink { .. }))));
+        assert_matches!(end, LinkEnd::Violation(InboundError::Control(ControlError::NotOnThisLink { .. })));
     });
 }
 
@@ -595,10 +588,7 @@ fn acceptor_reports_a_reset_at_each_step() {
         let (link, _) = target.link();
         link.reset();
         let end = target.server.end();
-        assert!(
-            matches!(&end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::ConnectionReset),
-            "{end:?}"
-        );
+        assert_matches!(&end, LinkEnd::Io(error) if error.kind() == io::ErrorKind::ConnectionReset);
         target.assert_still_serves();
     });
 }
@@ -621,7 +611,7 @@ fn protocol_violation_by_an_authenticated_dialer_ends_the_link() {
             assert_eq!(error, InboundError::Frame(FrameError::Size { found, limit }));
         }
         let error = violates(changed(frame(), at::CLUSTER, &[0; 16]));
-        assert!(matches!(error, InboundError::Frame(FrameError::Cluster { .. })));
+        assert_matches!(error, InboundError::Frame(FrameError::Cluster { .. }));
         for found in [0, 248, 255] {
             let error = violates(changed(frame(), at::COMMAND, &[found]));
             assert_eq!(error, InboundError::Frame(FrameError::Command { found: Command(found) }));
@@ -647,7 +637,7 @@ fn protocol_violation_by_an_authenticated_dialer_ends_the_link() {
                     ));
                 }
                 if sender == 1 && label == "dialer->acceptor" {
-                    assert!(matches!(target.server.event(), Event::Control(ControlMessage::Pong { .. })));
+                    assert_matches!(target.server.event(), Event::Control(ControlMessage::Pong { .. }));
                 }
             });
             match end {
@@ -666,13 +656,13 @@ fn protocol_violation_by_an_authenticated_dialer_ends_the_link() {
             link.send(&insider().control(session, "dialer->acceptor", command::PING, 0, 0));
         });
         let counter = ControlError::Counter { last: 0, found: 0 };
-        assert!(matches!(end, LinkEnd::Violation(InboundError::Control(error)) if error == counter));
+        assert_matches!(end, LinkEnd::Violation(InboundError::Control(error)) if error == counter);
 
         let end = target.ends(|link, _| {
             link.send(&changed(frame(), at::SIZE, &100_000u32.to_le_bytes()));
             link.stop_sending();
         });
-        assert!(matches!(end, LinkEnd::Truncated), "{end:?}");
+        assert_matches!(end, LinkEnd::Truncated);
     });
 }
 
@@ -747,7 +737,7 @@ fn well_behaved_raw_acceptor_is_accepted() {
         let (_sender, mut receiver) =
             blocking::open(link.unwrap(), endpoint(0, AUTH).outbound_limits()).unwrap();
         assert_eq!(receive(&mut receiver).unwrap().control(), ControlMessage::Ping { counter: 1 });
-        assert!(matches!(receive(&mut receiver), Err(LinkEnd::Closed)));
+        assert_matches!(receive(&mut receiver), Err(LinkEnd::Closed));
     });
 }
 
@@ -765,10 +755,8 @@ fn dialer_reports_an_acceptor_that_closes_stalls_or_resets() {
                 link.send(&challenge[..sent]);
             });
             let failure = failure.unwrap_err();
-            assert!(
-                matches!(failure, DialFailure::Stream(StreamError::Closed { step: Step::Challenge, received })
-                if received == sent)
-            );
+            assert_matches!(failure, DialFailure::Stream(StreamError::Closed { step: Step::Challenge, received })
+                if received == sent);
             assert!(failure.to_string().contains("of its challenge; its log says why"), "{failure}");
 
             assert_dial_times_out(&dialer, sent..=sent, |link| {
@@ -785,11 +773,8 @@ fn dialer_reports_an_acceptor_that_closes_stalls_or_resets() {
                 link.0 = replink_tests::links::sockets().0;
             });
             let failure = failure.unwrap_err();
-            assert!(
-                matches!(&failure, DialFailure::Stream(StreamError::Io { step: Step::Challenge, source })
-                if source.kind() == io::ErrorKind::ConnectionReset),
-                "{failure:?}"
-            );
+            assert_matches!(&failure, DialFailure::Stream(StreamError::Io { step: Step::Challenge, source })
+                if source.kind() == io::ErrorKind::ConnectionReset);
             assert!(failure.to_string().starts_with("connection failed at the challenge: "));
         }
         assert_dial_times_out(&dialer, 1..=255, |link| {
@@ -841,7 +826,7 @@ fn dialer_refuses_a_challenge_with_the_wrong_identity_or_mac() {
             good().sign_challenge(hello, changed(good().challenge(hello), offset, bytes))
         };
         let error = dial_error(|hello| sign(hello, at::CLUSTER, &[0; 16]));
-        assert!(matches!(error, DialError::Cluster { .. }));
+        assert_matches!(error, DialError::Cluster { .. });
         assert!(
             error.to_string().starts_with("the peer belongs to cluster 00000000000000000000000000000000")
         );
@@ -903,14 +888,14 @@ fn a_low_order_share_is_refused() {
                 put(&mut challenge, at::EPHEMERAL, &share);
                 link.send(&good().sign_challenge(&hello, challenge));
             });
-            assert!(matches!(failure, Err(DialFailure::Handshake(DialError::LowOrderShare))), "{failure:?}");
+            assert_matches!(failure, Err(DialFailure::Handshake(DialError::LowOrderShare)));
         }
         // An acceptor that does not select forward secrecy although the dialer requires it.
         let failure = dial(&dialer, TEST_TIME_MAX / 2, |link| {
             let hello = link.read();
             link.send(&good().challenge(&hello));
         });
-        assert!(matches!(failure, Err(DialFailure::Handshake(DialError::Policy { .. }))));
+        assert_matches!(failure, Err(DialFailure::Handshake(DialError::Policy { .. })));
 
         // The acceptor also refuses a low-order share from a dialer.
         let server = Server::start(endpoint(ACCEPTOR, AUTH), HANDSHAKE_TIME);
@@ -922,8 +907,8 @@ fn a_low_order_share_is_refused() {
         let finish = changed(peer.finish(&hello, &challenge), at::FLAGS, &[4]);
         link.send(&peer.sign_finish(&hello, &challenge, finish));
         assert_eq!(link.read()[at::STATUS], Status::MALFORMED_FRAME.0);
-        assert!(matches!(server.refusal(), AcceptFailure::Rejected(rejection)
-            if rejection.status == Status::MALFORMED_FRAME));
+        assert_matches!(server.refusal(), AcceptFailure::Rejected(rejection)
+            if rejection.status == Status::MALFORMED_FRAME);
         server.serves(&endpoint(0, AUTH));
     });
 }
@@ -955,7 +940,7 @@ fn dialer_reports_a_reject_with_an_unknown_status() {
             let reject = changed(good().reject(Status::DUPLICATE_REPLICA.0), at::NONCE, &[7; 32]);
             changed(reject, at::MAC, &[7; 32])
         });
-        assert!(matches!(forged, DialError::Rejected(reject) if !reject.authenticated));
+        assert_matches!(forged, DialError::Rejected(reject) if !reject.authenticated);
     });
 }
 
@@ -997,23 +982,21 @@ fn protocol_violation_by_an_authenticated_acceptor_ends_the_link() {
         assert_eq!((reject.status, reject.authenticated), (Status::DUPLICATE_REPLICA, true));
         let too_late = end(&|hello, challenge, _| [frame(256).to_vec(), late(11)(hello, challenge)].concat());
         let command = Command::REPLICA_CHALLENGE;
-        assert!(
-            matches!(too_late, LinkEnd::Violation(InboundError::HandshakeFrame { command: found }) if found == command)
-        );
+        assert_matches!(too_late, LinkEnd::Violation(InboundError::HandshakeFrame { command: found }) if found == command);
         let again = end(&|_, challenge, _| challenge.to_vec());
-        assert!(matches!(again, LinkEnd::Violation(InboundError::HandshakeFrame { .. })));
+        assert_matches!(again, LinkEnd::Violation(InboundError::HandshakeFrame { .. }));
 
         let cluster = end(&|_, _, _| changed(frame(256), at::CLUSTER, &[9; 16]).to_vec());
-        assert!(matches!(cluster, LinkEnd::Violation(InboundError::Frame(FrameError::Cluster { .. }))));
+        assert_matches!(cluster, LinkEnd::Violation(InboundError::Frame(FrameError::Cluster { .. })));
         let size = end(&|_, _, _| frame(u32::MAX).to_vec());
-        assert!(matches!(size, LinkEnd::Violation(InboundError::Frame(FrameError::Size { .. }))));
+        assert_matches!(size, LinkEnd::Violation(InboundError::Frame(FrameError::Size { .. })));
         let truncated = end(&|_, _, _| frame(100_000).to_vec());
-        assert!(matches!(truncated, LinkEnd::Truncated));
+        assert_matches!(truncated, LinkEnd::Truncated);
         // The dialer's own ping, reflected.
         let reflected = end(&|_, _, session| {
             RawPeer::new(0, SECRET).control(session, "dialer->acceptor", command::PING, 1, 0).to_vec()
         });
-        assert!(matches!(reflected, LinkEnd::Violation(InboundError::Control(ControlError::Sender { .. }))));
+        assert_matches!(reflected, LinkEnd::Violation(InboundError::Control(ControlError::Sender { .. })));
     });
 }
 
@@ -1027,7 +1010,7 @@ fn endpoint_still_dials_after_failed_handshakes() {
                 link.0.read_exact(&mut [0; 256]).unwrap();
                 link.send(&[answer; 300]);
             });
-            assert!(matches!(failure, Err(DialFailure::Handshake(_))), "{failure:?}");
+            assert_matches!(failure, Err(DialFailure::Handshake(_)));
             target.assert_still_serves();
         }
     });

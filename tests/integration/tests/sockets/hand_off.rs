@@ -1,6 +1,7 @@
 //! Tests that `Predecessor` and `Successor` transfer live links between processes without the peer noticing.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests fail by panicking and print their seed")]
 
+use std::assert_matches;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::{Command as Process, Stdio};
@@ -234,7 +235,7 @@ fn hand_off_under_traffic(auth: &str, sealed: Policy, node_dials: bool, seed: u6
                     let (header, body) = numbered(!seed, queued);
                     match outbound.push(&header, body) {
                         Ok(()) => queued += 1,
-                        Err(full) => assert!(matches!(full.cause(), SendCause::Backpressure { .. })),
+                        Err(full) => assert_matches!(full.cause(), SendCause::Backpressure { .. }),
                     }
                     if random.once_in(10) {
                         outbound.ping();
@@ -270,10 +271,7 @@ fn link_with_a_lent_buffer_fails_without_affecting_other_links() {
         parts[1].2.ping();
         let _batch = parts[1].2.lend().unwrap();
         let taken = transfer(&pair.node, &pair.node, parts, |results| {
-            assert!(
-                matches!(results, [Err(HandOffError::Lent), Err(HandOffError::Lent), Ok(())]),
-                "{results:?}"
-            );
+            assert_matches!(results, [Err(HandOffError::Lent), Err(HandOffError::Lent), Ok(())]);
         });
         assert_eq!(taken.len(), 1);
     });
@@ -320,7 +318,7 @@ fn migrating_node_hands_off_unauthenticated_links() {
         // A successor that is not migrating refuses the unauthenticated link.
         let authenticated = Pair::new(AUTH, "", false);
         transfer(&after.node, &authenticated.node, vec![parts], |results| {
-            assert!(matches!(results, [Err(HandOffError::Refused(_))]), "{results:?}");
+            assert_matches!(results, [Err(HandOffError::Refused(_))]);
         });
     });
 }
@@ -605,7 +603,7 @@ fn shared_outbound_is_taken_while_a_thread_sends() {
         let (link, inbound, mut outbound) = pair.hand_off((link, inbound, outbound));
         let (header, body) = frame_of(3000, sent);
         outbound.push(&header, body).unwrap_or_else(|full| {
-            assert!(matches!(full.cause(), SendCause::Backpressure { .. }));
+            assert_matches!(full.cause(), SendCause::Backpressure { .. });
         });
         link.stream().set_nonblocking(false).unwrap();
         let (mut sender, _receiver) = blocking::resume(link, inbound, outbound).unwrap();
@@ -689,7 +687,7 @@ fn successor_process() {
             sender.send(&header, body).unwrap();
         }
         sender.goodbye(GoodbyeReason::SHUTDOWN).unwrap();
-        assert!(matches!(receive(&mut receiver), Err(LinkEnd::Closed)), "the peer closes last");
+        assert_matches!(receive(&mut receiver), Err(LinkEnd::Closed), "the peer closes last");
     });
 }
 
@@ -724,8 +722,8 @@ fn link_is_handed_off_to_another_process() {
         for (header, body) in frames {
             assert_eq!(receive(&mut receiver).unwrap().frame(), OwnedFrame::new(header, body));
         }
-        assert!(matches!(receive(&mut receiver).unwrap(), Got::Control(ControlMessage::Goodbye(_))));
-        assert!(matches!(receive(&mut receiver), Err(LinkEnd::Left(_))));
+        assert_matches!(receive(&mut receiver).unwrap(), Got::Control(ControlMessage::Goodbye(_)));
+        assert_matches!(receive(&mut receiver), Err(LinkEnd::Left(_)));
         sender.flush().unwrap();
         drop((sender, receiver));
         assert!(process.wait().unwrap().success());
@@ -760,7 +758,7 @@ fn successor_refuses_only_the_links_that_exceed_its_limits() {
         };
         let (good, mut good_peer) = pair.link();
         let taken = transfer(&pair.node, &small, vec![partial, queued, failed, good], |results| {
-            assert!(matches!(
+            assert_matches!(
                 results,
                 [
                     Err(HandOffError::Refused(RefusalCode::STATE)),
@@ -768,11 +766,11 @@ fn successor_refuses_only_the_links_that_exceed_its_limits() {
                     Err(HandOffError::Inbound(_)),
                     Ok(())
                 ]
-            ));
+            );
         });
         let [first, second, good] = <[_; 3]>::try_from(taken).unwrap();
-        assert!(matches!(first, Taken::Refused(RefusedLink::State(StateError::Frame(_)))), "{first:?}");
-        assert!(matches!(second, Taken::Refused(RefusedLink::State(StateError::Limit { .. }))), "{second:?}");
+        assert_matches!(first, Taken::Refused(RefusedLink::State(StateError::Frame(_))));
+        assert_matches!(second, Taken::Refused(RefusedLink::State(StateError::Limit { .. })));
         for (_, receiver) in [&mut partial_peer, &mut queued_peer, &mut failed_peer] {
             receive(receiver).unwrap_err(); // the link was shut down
         }

@@ -1,6 +1,7 @@
 //! Tests of the hand-off protocol against a proxy that modifies, replays, swaps and truncates its messages,
 //! and against processes that are slow, misconfigured or run by another user.
 
+use std::assert_matches;
 use std::fs::File;
 use std::io::{IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
@@ -213,7 +214,7 @@ fn hand_off_via_proxy(links: Vec<Parts>, interfere: impl FnOnce(&Proxy)) -> Outc
                     Ok(Some(next)) => taken.push(next),
                     Ok(None) => return (taken, Ok(())),
                     Err(error) => {
-                        assert!(matches!(taking.next(&node()), Err(HandOffError::Over)));
+                        assert_matches!(taking.next(&node()), Err(HandOffError::Over));
                         return (taken, Err(error));
                     }
                 }
@@ -247,7 +248,7 @@ fn assert_works(taken: Taken, mut peer: Peer) {
         let (header, body) = plain(len, 2);
         assert_eq!(receive(&mut peer.1).unwrap().frame(), OwnedFrame::new(header, body));
     }
-    assert!(matches!(receive(&mut peer.1).unwrap(), Got::Control(ControlMessage::Ping { counter: 1 })));
+    assert_matches!(receive(&mut peer.1).unwrap(), Got::Control(ControlMessage::Ping { counter: 1 }));
 }
 
 fn refused(taken: &Taken) -> &RefusedLink {
@@ -285,17 +286,17 @@ fn a_ticket_with_the_socket_of_another_link_is_refused() {
             proxy.forward_answer();
             proxy.end();
         });
-        assert!(matches!(
+        assert_matches!(
             &outcome.given[..],
             [
                 Err(HandOffError::Refused(RefusalCode::TICKET)),
                 Ok(()),
                 Err(HandOffError::Refused(RefusalCode::TICKET))
             ]
-        ));
+        );
         let [first, second, third] = <[_; 3]>::try_from(outcome.taken).unwrap();
-        assert!(matches!(refused(&first), RefusedLink::Ticket(TicketError::Mac)));
-        assert!(matches!(refused(&third), RefusedLink::Ticket(TicketError::Mac)));
+        assert_matches!(refused(&first), RefusedLink::Ticket(TicketError::Mac));
+        assert_matches!(refused(&third), RefusedLink::Ticket(TicketError::Mac));
         assert_shut_down(first_peer);
         assert_works(second, second_peer);
         assert_shut_down(third_peer);
@@ -318,7 +319,7 @@ fn replayed_message_is_refused() {
         });
         assert!(outcome.given[0].is_ok());
         let [taken, again] = <[_; 2]>::try_from(outcome.taken).unwrap();
-        assert!(matches!(refused(&again), RefusedLink::Ticket(TicketError::Mac)));
+        assert_matches!(refused(&again), RefusedLink::Ticket(TicketError::Mac));
 
         // Replay it in a second transfer, while the socket is still open.
         let kept = kept.unwrap();
@@ -327,7 +328,7 @@ fn replayed_message_is_refused() {
             assert_eq!(proxy.answer(), [1, RefusalCode::TICKET.0, 0, 0, 0, 0, 0, 0]);
             proxy.end();
         });
-        assert!(matches!(refused(&outcome.taken[0]), RefusedLink::Ticket(TicketError::Mac)));
+        assert_matches!(refused(&outcome.taken[0]), RefusedLink::Ticket(TicketError::Mac));
         drop(kept);
         assert_works(taken, peer);
     });
@@ -345,7 +346,7 @@ fn links_in_another_order_are_refused() {
             proxy.forward_answer();
             proxy.end();
         });
-        assert!(matches!(outcome.given[0], Err(HandOffError::Refused(RefusalCode::TICKET))));
+        assert_matches!(outcome.given[0], Err(HandOffError::Refused(RefusalCode::TICKET)));
         assert_shut_down(peer);
     });
 }
@@ -374,7 +375,7 @@ fn descriptors_of_the_wrong_number_or_kind_are_refused() {
             proxy.end();
         });
         let (good, bad) = outcome.taken.split_last().unwrap();
-        assert!(matches!(good, Taken::Link { .. }), "expected the last link to be taken: {good:?}");
+        assert_matches!(good, Taken::Link { .. }, "expected the last link to be taken: {good:?}");
         for (index, taken) in bad.iter().enumerate() {
             let RefusedLink::Descriptor(error) = refused(taken) else { panic!("{taken:?}") };
             let is_right = match error {
@@ -424,7 +425,7 @@ fn modified_ticket_or_state_is_refused() {
                     proxy.end();
                 });
                 let (last, changed) = outcome.taken.split_last().unwrap();
-                assert!(matches!(last, Taken::Link { .. }), "{last:?}");
+                assert_matches!(last, Taken::Link { .. });
                 assert_eq!(changed.len(), offsets.len());
                 assert!(changed.iter().all(|taken| matches!(taken, Taken::Refused(_))));
                 drop(peers);
@@ -452,7 +453,7 @@ fn sizes_beyond_the_limits_are_refused_before_they_are_read() {
                 proxy.end();
             });
             for taken in &outcome.taken {
-                assert!(matches!(refused(taken), RefusedLink::State(StateError::Limit { .. })), "{taken:?}");
+                assert_matches!(refused(taken), RefusedLink::State(StateError::Limit { .. }), "{taken:?}");
             }
         }
     });
@@ -493,7 +494,7 @@ fn truncated_transfer_closes_the_link() {
                     proxy.send(&message.bytes[..len], &[message.descriptors[0].as_fd()]);
                 }
             });
-            assert!(matches!(outcome.end, Err(HandOffError::Closed)), "{:?}", outcome.end);
+            assert_matches!(outcome.end, Err(HandOffError::Closed));
             assert!(outcome.taken.is_empty());
             let [Err(HandOffError::Closed), Err(HandOffError::Over)] = &outcome.given[..] else {
                 panic!("{:?}", outcome.given)
@@ -512,7 +513,7 @@ fn lost_answer_closes_the_link() {
             proxy.forward(&proxy.message());
             proxy.answer(); // swallow the acknowledgement
         });
-        assert!(matches!(outcome.given[..], [Err(HandOffError::Closed)]));
+        assert_matches!(outcome.given[..], [Err(HandOffError::Closed)]);
         assert_eq!(outcome.taken.len(), 1, "the successor should have taken the link");
         assert_shut_down(peer);
     });
@@ -536,7 +537,7 @@ fn garbage_ends_the_transfer() {
                 proxy.successor.shutdown(Shutdown::Write).unwrap();
             });
             let error = outcome.end.unwrap_err();
-            assert!(matches!(error, HandOffError::Format { .. } | HandOffError::Closed), "{error}");
+            assert_matches!(error, HandOffError::Format { .. } | HandOffError::Closed);
         }
     });
 }
@@ -557,14 +558,14 @@ fn invalid_greetings_are_refused() {
             let node = node();
             Predecessor::begin(&ours, &node, test_deadline()).unwrap_err()
         };
-        assert!(matches!(with(&|_| ()), HandOffError::Closed));
-        assert!(matches!(with(&|greeting| greeting[0] = b'R'), HandOffError::Format { .. }));
+        assert_matches!(with(&|_| ()), HandOffError::Closed);
+        assert_matches!(with(&|greeting| greeting[0] = b'R'), HandOffError::Format { .. });
         for earlier in [1, 2] {
             let error = with(&|greeting| greeting[8] = earlier);
-            assert!(matches!(error, HandOffError::Version { found } if found == earlier), "{error}");
+            assert_matches!(error, HandOffError::Version { found } if found == earlier);
         }
-        assert!(matches!(with(&|greeting| greeting[15] = 1), HandOffError::Format { .. }));
-        assert!(matches!(with(&|greeting| greeting[16..].fill(0)), HandOffError::Format { .. }));
+        assert_matches!(with(&|greeting| greeting[15] = 1), HandOffError::Format { .. });
+        assert_matches!(with(&|greeting| greeting[16..].fill(0)), HandOffError::Format { .. });
     });
 }
 
@@ -580,7 +581,7 @@ fn with_brief_hand_off<T>(test: impl FnOnce(&mut Predecessor<'_>, UnixStream) ->
         theirs.write_all(&[0; 8]).unwrap();
         match Predecessor::begin(&ours, &node, Instant::now() + Duration::from_millis(200)) {
             Ok(mut giving) => return test(&mut giving, theirs),
-            Err(error) => assert!(matches!(error, HandOffError::TimedOut), "{error}"),
+            Err(error) => assert_matches!(error, HandOffError::TimedOut),
         }
     }
     panic!("the hand-off never began");
@@ -592,17 +593,17 @@ fn both_roles_time_out_at_the_deadline() {
         let brief = || Instant::now() + Duration::from_millis(20);
         let (ours, theirs) = UnixStream::pair().unwrap();
         let node = node();
-        assert!(matches!(Predecessor::begin(&ours, &node, brief()), Err(HandOffError::TimedOut)));
-        assert!(matches!(Successor::begin(&theirs, brief()), Err(HandOffError::TimedOut)));
-        assert!(matches!(Predecessor::begin(&ours, &node, Instant::now()), Err(HandOffError::TimedOut)));
+        assert_matches!(Predecessor::begin(&ours, &node, brief()), Err(HandOffError::TimedOut));
+        assert_matches!(Successor::begin(&theirs, brief()), Err(HandOffError::TimedOut));
+        assert_matches!(Predecessor::begin(&ours, &node, Instant::now()), Err(HandOffError::TimedOut));
 
         // If the successor greets and then stalls, the link is closed.
         let ((link, mut inbound, outbound), peer) = link();
         while inbound.push(&[0; 4096]) > 0 {} // more than the Unix socket holds
         with_brief_hand_off(|giving, _theirs| {
-            assert!(matches!(giving.link(link, inbound, outbound), Err(HandOffError::TimedOut)));
+            assert_matches!(giving.link(link, inbound, outbound), Err(HandOffError::TimedOut));
             assert!(giving.is_over());
-            assert!(matches!(giving.listener(&listen()), Err(HandOffError::Over)));
+            assert_matches!(giving.listener(&listen()), Err(HandOffError::Over));
             assert_shut_down(peer);
         });
     });
@@ -626,7 +627,7 @@ fn a_slow_successor_gets_no_more_time() {
                 }
                 all
             });
-            assert!(matches!(giving.link(link, inbound, outbound), Err(HandOffError::TimedOut)));
+            assert_matches!(giving.link(link, inbound, outbound), Err(HandOffError::TimedOut));
             reader
         });
         assert!(reader.join().unwrap() < SLOW, "the deadline was extended");
@@ -656,12 +657,12 @@ fn a_successor_with_another_configuration_takes_nothing() {
                     let node = node();
                     let mut giving = Predecessor::begin(&ours, &node, test_deadline()).unwrap();
                     let given = giving.link(link, inbound, outbound);
-                    assert!(matches!(given, Err(HandOffError::Refused(RefusalCode::TICKET))), "{given:?}");
+                    assert_matches!(given, Err(HandOffError::Refused(RefusalCode::TICKET)));
                     giving.finish().unwrap();
                 });
                 let mut taking = Successor::begin(&theirs, test_deadline()).unwrap();
                 let taken = taking.next(&endpoint).unwrap().unwrap();
-                assert!(matches!(refused(&taken), RefusedLink::Ticket(_)));
+                assert_matches!(refused(&taken), RefusedLink::Ticket(_));
                 assert!(taking.next(&endpoint).unwrap().is_none());
             });
             assert_shut_down(peer);

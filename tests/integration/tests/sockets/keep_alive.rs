@@ -1,6 +1,7 @@
 //! Tests of the two halves of `blocking::keep_alive`. `tests/guarantees` covers what it shares with other
 //! links.
 
+use std::assert_matches;
 use std::thread;
 
 use replink_tests::frames::plain;
@@ -39,7 +40,7 @@ fn receiving_does_not_wait_for_a_write_that_is_stuck() {
         }
         assert!(!sending.is_finished());
         drop(receiver);
-        assert!(matches!(sending.join().unwrap(), Err(SendFailure::Io(_))));
+        assert_matches!(sending.join().unwrap(), Err(SendFailure::Io(_)));
     });
 }
 

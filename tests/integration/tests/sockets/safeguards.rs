@@ -1,5 +1,6 @@
 //! Tests that the safeguards of `[cluster.auth]` apply to links without a node, or cause a warning.
 
+use std::assert_matches;
 use std::io::Read;
 use std::net::TcpStream;
 use std::sync::{Arc, mpsc};
@@ -63,7 +64,7 @@ fn the_handshake_timeout_shortens_a_later_deadline() {
         let (_silent, server) = connection();
         let deadline = test_deadline();
         let failure = blocking::accept(server, &acceptor, Availability::Open, deadline).unwrap_err();
-        assert!(matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { .. })), "{failure}");
+        assert_matches!(failure, AcceptFailure::Stream(StreamError::TimedOut { .. }));
         assert!(Instant::now() < deadline);
     });
 }
@@ -88,7 +89,7 @@ fn clones_of_an_endpoint_share_the_limit_on_pending_connections() {
 
         // Both a failure and a success free the slot.
         drop(silent_clients);
-        assert!(matches!(failures.recv().unwrap(), AcceptFailure::Stream(_)));
+        assert_matches!(failures.recv().unwrap(), AcceptFailure::Stream(_));
         handshake(&acceptor).unwrap();
         handshake(&acceptor).unwrap();
     });

@@ -1,6 +1,7 @@
 //! The workload that uses secrets before the memory scan: loading a configuration, opening a link, exchanging
 //! records and handing the link off.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -101,7 +102,7 @@ impl World {
             }
             let Got::Frame(frame) = receive(&mut self.peer.1).unwrap() else { panic!("a frame") };
             assert_eq!(frame.body, body);
-            assert!(matches!(receive(&mut self.peer.1).unwrap(), Got::Control(_)));
+            assert_matches!(receive(&mut self.peer.1).unwrap(), Got::Control(_));
             self.peer.0.send(&header, Bytes::clone(&body)).unwrap();
             while inbound.next().unwrap().is_none() {
                 read_from(inbound, link).unwrap();
@@ -118,7 +119,7 @@ impl World {
             while !outbound.is_empty() {
                 write_to(outbound, link).unwrap();
             }
-            assert!(matches!(receive(&mut self.peer.1).unwrap(), Got::Frame(_)));
+            assert_matches!(receive(&mut self.peer.1).unwrap(), Got::Frame(_));
             self.peer.0.send(&header, body.clone()).unwrap();
             while inbound.next().unwrap().is_none() {
                 read_from(inbound, link).unwrap();

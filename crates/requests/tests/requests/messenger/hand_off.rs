@@ -1,5 +1,6 @@
 //! Hot upgrades of a replica with messengers.
 
+use std::assert_matches;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
@@ -181,7 +182,7 @@ fn messengers_continue_if_the_successor_fails_during_the_drain() {
         a1.reply(request, "done").unwrap();
         assert_eq!(b1.next_reply(open), Ok("done".into()));
 
-        assert!(matches!(giver.join().unwrap(), Err(HandOverError::NotBegun(_))));
+        assert_matches!(giver.join().unwrap(), Err(HandOverError::NotBegun(_)));
         assert_eq!(a0.next_message(), (B, "during the pause".into()));
         for worker in [&a0, &a1] {
             wait_until("the pause ends", || {
@@ -204,7 +205,7 @@ fn shutdown_during_the_drain_cancels_the_hand_off() {
         wait_until_draining(&a0);
         a0.run(|local| local.messenger.shutdown(LONG));
         let handed = giver.join().unwrap();
-        assert!(matches!(handed, Err(HandOverError::Stopping)), "{handed:?}");
+        assert_matches!(handed, Err(HandOverError::Stopping));
         assert!(taker.join().unwrap().is_err());
 
         b1.set_stalled(false);

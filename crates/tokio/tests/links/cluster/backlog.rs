@@ -2,6 +2,7 @@
 //!
 //! `A` leads, `B` answers at once, and `C` takes nothing until all entries are committed.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicBool;
 use std::thread;
 
@@ -99,8 +100,8 @@ async fn outrun<T>((leader, incoming): &mut Replica, follower: impl Future<Outpu
         commit(leader, number).await;
     }
     let lead = async {
-        assert!(matches!(incoming.recv().await, Some(Received::PeerDown(C))));
-        assert!(matches!(incoming.recv().await, Some(Received::PeerUp(C))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerDown(C)));
+        assert_matches!(incoming.recv().await, Some(Received::PeerUp(C)));
         commit(leader, TOO_MANY).await;
         leader.send(C, &Bytes::new()).await.unwrap();
         assert_eq!(held.await.unwrap(), HELD);
@@ -169,7 +170,7 @@ fn messenger_hears_of_a_gap() {
         let (_b, b_incoming) = Cluster::start(config(&fixture, ""), options(&fixture, B)).await.unwrap();
         tokio::spawn(echo(b_incoming));
         for _ in [B, C] {
-            assert!(matches!(a.1.recv().await, Some(Received::PeerUp(_))));
+            assert_matches!(a.1.recv().await, Some(Received::PeerUp(_)));
         }
 
         outrun(&mut a, async { is_stalled.store(false, Ordering::Relaxed) }).await;

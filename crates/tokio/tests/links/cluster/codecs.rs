@@ -5,6 +5,7 @@ mod round_trips;
 mod shape_cache;
 mod typed_arrays;
 
+use std::assert_matches;
 use std::fmt;
 
 use replink_tests::warnings::Warnings;
@@ -113,7 +114,7 @@ fn undecodable_payloads_are_logged_within_a_limit() {
         let _guard = tracing::subscriber::set_default(warnings.clone());
         (0..100).for_each(|_| a.try_send(B, &Bytes::from_static(&[0xff])).unwrap());
         for _ in 0..=100 {
-            assert!(matches!(text.recv().await, Some(Received::PeerUp(_) | Received::Undecodable(_))));
+            assert_matches!(text.recv().await, Some(Received::PeerUp(_) | Received::Undecodable(_)));
         }
         let logged = warnings.all().iter().filter(|warning| warning.contains("cannot be decoded")).count();
         assert!((1..100).contains(&logged), "{logged}");

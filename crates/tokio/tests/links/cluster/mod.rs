@@ -11,6 +11,7 @@ mod pushes;
 mod reentrancy;
 mod signals;
 
+use std::assert_matches;
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -71,7 +72,7 @@ async fn connected<const N: usize>(
     }
     for (cluster, incoming) in &mut replicas {
         for _ in 1..N {
-            assert!(matches!(incoming.recv().await, Some(Received::PeerUp(_))));
+            assert_matches!(incoming.recv().await, Some(Received::PeerUp(_)));
         }
         until(|| cluster.stats().peers.iter().all(|lane| lane.up)).await;
     }
@@ -199,7 +200,7 @@ fn errors_name_the_cause_and_whether_the_request_may_have_arrived() {
             |id| Cluster::<Raw>::start(config(&fixture, "max_frame_size = \"64KiB\""), options(&fixture, id));
         let ((a, _a), (b, mut incoming)) = (start(A).await.unwrap(), start(B).await.unwrap());
         a.wait_for_peer(B).await.unwrap();
-        assert!(matches!(incoming.recv().await, Some(Received::PeerUp(A))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerUp(A)));
         let outcome = |peer, len, limit| {
             let call = a.request(peer, &numbered(0, len)).timeout(limit).into_future();
             call.map(|result| result.map(drop).map_err(|error| (error.kind(), error.may_have_arrived())))
@@ -225,7 +226,7 @@ fn errors_name_the_cause_and_whether_the_request_may_have_arrived() {
             b.send(A, &Bytes::new()).await.unwrap_err().to_string(),
             "replica 0: the local replica has stopped"
         );
-        assert!(matches!(incoming.recv().await, Some(Received::PeerDown(A))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerDown(A)));
         assert!(incoming.recv().await.is_none());
     });
 }
@@ -264,18 +265,18 @@ fn undecodable_payload_fails_only_itself() {
         let (fixture, invalid) = (ClusterFixture::new(2, ""), Bytes::from_static(&[0xff]));
         let (a, mut raw) = Cluster::<Raw>::start(config(&fixture, ""), options(&fixture, A)).await.unwrap();
         let (b, mut text) = Cluster::<Text>::start(config(&fixture, ""), options(&fixture, B)).await.unwrap();
-        assert!(matches!(
+        assert_matches!(
             tokio::join!(raw.recv(), text.recv()),
             (Some(Received::PeerUp(B)), Some(Received::PeerUp(A)))
-        ));
+        );
         a.send(B, &invalid).await.unwrap();
         a.send(B, &"valid".into()).await.unwrap();
-        assert!(matches!(text.recv().await, Some(Received::Undecodable(error)) if error.peer() == A));
-        assert!(matches!(text.recv().await, Some(Received::Message(A, text)) if text == "valid"));
+        assert_matches!(text.recv().await, Some(Received::Undecodable(error)) if error.peer() == A);
+        assert_matches!(text.recv().await, Some(Received::Message(A, text)) if text == "valid");
 
         let (refused, seen) = tokio::join!(a.request(B, &invalid), text.recv());
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::BadRequest);
-        assert!(matches!(seen, Some(Received::Undecodable(_))));
+        assert_matches!(seen, Some(Received::Undecodable(_)));
 
         let answer = async { request(&mut raw).await.1.reply(&invalid).await.unwrap() };
         let error = tokio::join!(b.request(A, &String::new()), answer).0.unwrap_err();
@@ -366,7 +367,7 @@ fn request_all_yields_a_quorum_without_waiting_for_the_rest() {
         let mut replies = a.request_all(&Bytes::new()).timeout(Duration::from_millis(20));
         let mut results = [replies.next().await.unwrap(), replies.next().await.unwrap()];
         results.sort_by_key(|(peer, _)| *peer);
-        assert!(matches!(&results, [(B, Err(error)), (C, _)] if error.kind() == ErrorKind::Timeout));
+        assert_matches!(&results, [(B, Err(error)), (C, _)] if error.kind() == ErrorKind::Timeout);
         assert!(replies.next().await.is_none());
     });
 }
@@ -476,7 +477,7 @@ fn key_rotation_loses_no_message_or_request() {
         let start = |id| Cluster::<Raw>::start(with(OLD, &format!("\"{NEW}\"")), options(&fixture, id));
         let ((a, _a), (b, mut incoming)) = (start(A).await.unwrap(), start(B).await.unwrap());
         a.wait_for_peer(B).await.unwrap();
-        assert!(matches!(incoming.recv().await, Some(Received::PeerUp(A))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerUp(A)));
         let pending = tokio::spawn(a.request(B, &Bytes::new()).into_future());
         let (_, responder) = request(&mut incoming).await;
         let first_link = a.stats().links[0].link;
@@ -506,11 +507,11 @@ fn restarted_peer_is_reported_and_gets_no_stale_reply() {
         let (_, stale) = request(&mut incoming).await;
         a.shutdown(Duration::ZERO).await;
         assert_eq!(pending.await.unwrap().unwrap_err().kind(), ErrorKind::Stopped);
-        assert!(matches!(incoming.recv().await, Some(Received::PeerDown(A))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerDown(A)));
         assert!(!b.peers()[0].is_up);
 
         let (a, _a) = Cluster::<Raw>::start(config(&fixture, ""), options(&fixture, A)).await.unwrap();
-        assert!(matches!(incoming.recv().await, Some(Received::PeerUp(A))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerUp(A)));
         assert_eq!(stale.reply(&"stale".into()).await.unwrap_err().kind(), ErrorKind::PeerDown);
         tokio::spawn(echo(incoming));
         a.wait_for_peer(B).await.unwrap();
@@ -525,14 +526,14 @@ fn members_change_and_outlast_a_reload() {
         let member = |id: ReplicaId| NodeConfig::new(id, fixture.address(id.0), Role::Voter);
         let ids = || a.peers().iter().map(|peer| peer.id).collect::<Vec<_>>();
         a.set_members([A, B].map(member)).unwrap();
-        assert!(matches!(incoming.recv().await, Some(Received::PeerDown(C))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerDown(C)));
         a.reload(config(&fixture, "")).unwrap();
         assert_eq!(ids(), [B]);
         assert_eq!(a.wait_for_peer(C).await.unwrap_err().kind(), ErrorKind::UnknownPeer);
         a.set_members([A, A].map(member)).unwrap_err();
         assert_eq!(ids(), [B]);
         a.set_members([A, B, C].map(member)).unwrap();
-        assert!(matches!(incoming.recv().await, Some(Received::PeerUp(C))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerUp(C)));
     });
 }
 
@@ -545,10 +546,10 @@ fn reload_through_the_handle_outlasts_a_membership_change() {
         // The node has not applied the reload yet when the members change.
         handle.reload(config(&fixture, "max_frame_size = \"1MiB\"")).unwrap();
         a.set_members([A, B].map(member)).unwrap();
-        assert!(matches!(incoming.recv().await, Some(Received::PeerDown(C))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerDown(C)));
         assert_eq!(handle.config().link.max_frame_size, 1 << 20);
         a.set_members([A, B, C].map(member)).unwrap();
-        assert!(matches!(incoming.recv().await, Some(Received::PeerUp(C))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerUp(C)));
         let error = a.try_send(C, &numbered(0, 1 << 20)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TooLarge, "the new link has the reloaded limit");
     });
@@ -568,7 +569,7 @@ fn shutdown_finishes_work_in_flight_and_refuses_new_requests() {
         stopped.await;
         assert_eq!(pending.await.unwrap().unwrap(), "finished");
         assert_eq!(message(&mut a_incoming).await, numbered(1, 2 << 20));
-        assert!(matches!(a_incoming.recv().await, Some(Received::PeerDown(B))));
+        assert_matches!(a_incoming.recv().await, Some(Received::PeerDown(B)));
     });
 }
 
@@ -602,7 +603,7 @@ fn dropping_the_handles_stops_the_cluster() {
         b.send(A, &"last".into()).await.unwrap();
         drop(b);
         assert_eq!(message(&mut incoming).await, "last");
-        assert!(matches!(incoming.recv().await, Some(Received::PeerDown(B))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerDown(B)));
     });
 }
 
@@ -617,7 +618,7 @@ fn command_policy_applies_to_packed_requests() {
         let (a, _a) = Cluster::<Raw>::start(config(&fixture, ""), options(&fixture, A)).await.unwrap();
         let (b, mut incoming) = Cluster::<Raw>::start(config(&fixture, ""), strict).await.unwrap();
         a.wait_for_peer(B).await.unwrap();
-        assert!(matches!(incoming.recv().await, Some(Received::PeerUp(A))));
+        assert_matches!(incoming.recv().await, Some(Received::PeerUp(A)));
         assert_eq!(b.request(A, &Bytes::new()).await.unwrap_err().kind(), ErrorKind::NotPermitted);
         // A bulk message waits until the sender knows that it may pack.
         a.send_bulk(B, &"before".into()).await.unwrap();
@@ -731,6 +732,7 @@ fn arbitrary_frames_from_a_peer_do_not_stop_the_cluster() {
 
 #[cfg(target_os = "linux")]
 mod hand_off {
+    use std::assert_matches;
     use std::os::unix::net::UnixStream;
     use std::time::Instant;
 
@@ -780,7 +782,7 @@ mod hand_off {
                         responder.reply(&request).await.unwrap();
                         requests += 1;
                     }
-                    other => assert!(matches!(other, Received::PeerUp(A))),
+                    other => assert_matches!(other, Received::PeerUp(A)),
                 }
             }
             sending.await.unwrap();
@@ -805,7 +807,7 @@ mod hand_off {
             let (handed, successor) = tokio::join!(old.hand_over(ours, LONG), successor);
             let (_handed, _successor) = (handed.unwrap(), successor.unwrap());
             while !matches!(slow.recv().await.unwrap(), Received::PeerDown(B)) {}
-            assert!(matches!(slow.recv().await, Some(Received::PeerUp(B))));
+            assert_matches!(slow.recv().await, Some(Received::PeerUp(B)));
         });
     }
 
@@ -864,10 +866,10 @@ mod hand_off {
             let options = ClusterOptions::new(B).take_over(theirs, LONG);
             let (_new, mut incoming) = Cluster::<Raw>::start(config(&fixture, ""), options).await.unwrap();
             assert_eq!(pending.await.unwrap().unwrap_err().kind(), ErrorKind::PeerDown);
-            assert!(matches!(a_incoming.recv().await, Some(Received::PeerDown(B))));
-            assert!(matches!(a_incoming.recv().await, Some(Received::PeerUp(B))));
+            assert_matches!(a_incoming.recv().await, Some(Received::PeerDown(B)));
+            assert_matches!(a_incoming.recv().await, Some(Received::PeerUp(B)));
             a.send(B, &"again".into()).await.unwrap();
-            assert!(matches!(incoming.recv().await, Some(Received::PeerUp(A))));
+            assert_matches!(incoming.recv().await, Some(Received::PeerUp(A)));
             assert_eq!(message(&mut incoming).await, "again");
         });
     }

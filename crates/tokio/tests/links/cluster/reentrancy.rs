@@ -1,6 +1,7 @@
 //! Tests that a payload's destructor and a log subscriber may call the cluster. A deadlock fails by the
 //! watchdog.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Barrier, Mutex, OnceLock};
 
@@ -214,7 +215,7 @@ fn a_request_to_all_that_one_peer_cannot_take_is_logged_without_a_lock() {
                 until(|| !unsent(&warnings).is_empty()).await;
             }
             let unsent = unsent(&warnings);
-            assert!(matches!(&unsent[..], [text] if text.contains("replica 1: the payload")), "{unsent:?}");
+            assert_matches!(&unsent[..], [text] if text.contains("replica 1: the payload"), "{unsent:?}");
         }
     });
 }
@@ -232,7 +233,7 @@ fn a_reply_that_is_too_large_is_logged_without_a_lock() {
         assert_eq!(replied.unwrap_err().kind(), ErrorKind::TooLarge);
         until(|| !unsent(&warnings).is_empty()).await;
         let unsent = unsent(&warnings);
-        assert!(matches!(&unsent[..], [text] if text.contains("replica 0: the payload")), "{unsent:?}");
+        assert_matches!(&unsent[..], [text] if text.contains("replica 0: the payload"), "{unsent:?}");
     });
 }
 

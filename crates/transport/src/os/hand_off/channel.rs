@@ -255,6 +255,7 @@ fn is_listening(descriptor: &OwnedFd) -> Result<bool, DescriptorError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::{Read, Write};
     use std::net::Ipv4Addr;
     use std::thread;
@@ -298,7 +299,7 @@ mod tests {
             }
         });
         let result = Channel::new(&ours, Instant::now() + TIMEOUT).unwrap().send(&vec![0; 1 << 20], None);
-        assert!(matches!(result, Err(HandOffError::TimedOut)), "{result:?}");
+        assert_matches!(result, Err(HandOffError::TimedOut));
     }
 
     /// With a timeout per read instead of a deadline, the receive would succeed.
@@ -311,6 +312,6 @@ mod tests {
             }
         });
         let result = Channel::new(&ours, Instant::now() + TIMEOUT).unwrap().receive(&mut [0; 1000]);
-        assert!(matches!(result, Err(HandOffError::TimedOut)), "{result:?}");
+        assert_matches!(result, Err(HandOffError::TimedOut));
     }
 }

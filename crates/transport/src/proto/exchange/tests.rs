@@ -1,6 +1,7 @@
 //! Tests of the exchanges in virtual time and without sockets. A connection is a number, and each test moves
 //! the bytes itself.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
@@ -190,7 +191,7 @@ fn complete_handshake(dialing: &mut Dialing<Link>, acceptor: &Endpoint, now: Ins
     let challenge = answer(acceptor, Availability::Open, &hello, now);
     feed(dialing, &challenge, 256, now);
     assert_eq!(written(dialing, now).len(), 256);
-    assert!(matches!(dialing.want(), Want::Done));
+    assert_matches!(dialing.want(), Want::Done);
 }
 
 fn failure(dialing: Dialing<Link>) -> DialFailure {
@@ -211,6 +212,7 @@ mod pair {
 
     use super::*;
     use replink_handshake::{Authentication, Side};
+    use std::assert_matches;
 
     /// Drives both ends until neither makes progress.
     pub(super) fn run_handshake(
@@ -285,7 +287,7 @@ mod pair {
         assert_eq!(feed(&mut dialing, &challenge, 1000, now), b"behind the challenge");
         let finish = [written(&mut dialing, now), b"the first frame".to_vec()].concat();
         assert_eq!(feed(&mut accepting, &finish, 1000, now), b"the first frame");
-        assert!(matches!(accepting.finish(), Accepted::Proved(_)));
+        assert_matches!(accepting.finish(), Accepted::Proved(_));
     }
 
     #[test]
@@ -308,7 +310,7 @@ mod pair {
         accepting.answer(Availability::Open, fresh(2), now);
         accepting.written(9, now);
         accepting.timed_out(now);
-        assert!(matches!(accepting.want(), Want::Read { link: Link(2), at_most: 256 }));
+        assert_matches!(accepting.want(), Want::Read { link: Link(2), at_most: 256 });
     }
 
     #[test]
@@ -327,7 +329,7 @@ mod pair {
             accepting.timed_out(late);
         }
         assert!(is_open(1) && is_open(2));
-        assert!(matches!(accepting.finish(), Accepted::Proved(_)));
+        assert_matches!(accepting.finish(), Accepted::Proved(_));
         assert!(dialing.finish().is_ok());
     }
 
@@ -346,6 +348,7 @@ mod dialer {
     use super::*;
     use crate::proto::exchange::{Step, StreamError};
     use replink_handshake::{Availability, DialError};
+    use std::assert_matches;
 
     fn rejected(failure: &DialFailure) -> Option<(Status, bool)> {
         match failure {
@@ -375,14 +378,12 @@ mod dialer {
         let (mut dialing, mut accepting) = refuse();
         let reject = written(&mut dialing, now);
         assert!(!is_open(1));
-        assert!(matches!(dialing.want(), Want::Done));
-        assert!(matches!(failure(dialing), DialFailure::Handshake(DialError::Policy { .. })));
+        assert_matches!(dialing.want(), Want::Done);
+        assert_matches!(failure(dialing), DialFailure::Handshake(DialError::Policy { .. }));
         feed(&mut accepting, &reject, 256, now);
         assert!(!is_open(2));
-        assert!(
-            matches!(accepting.finish(), Accepted::Failed(crate::proto::exchange::AcceptFailure::RejectedByPeer(reject))
-        if reject.status == Status::POLICY_MISMATCH && reject.authenticated)
-        );
+        assert_matches!(accepting.finish(), Accepted::Failed(crate::proto::exchange::AcceptFailure::RejectedByPeer(reject))
+        if reject.status == Status::POLICY_MISMATCH && reject.authenticated);
 
         // A failure to send the reject does not change the reported error.
         for broken in 0..3 {
@@ -392,9 +393,9 @@ mod dialer {
                 1 => dialing.timed_out(now + TIMEOUT),
                 _ => dialing.written(0, now),
             }
-            assert!(matches!(dialing.want(), Want::Done));
+            assert_matches!(dialing.want(), Want::Done);
             assert!(!is_open(1));
-            assert!(matches!(failure(dialing), DialFailure::Handshake(DialError::Policy { .. })));
+            assert_matches!(failure(dialing), DialFailure::Handshake(DialError::Policy { .. }));
         }
     }
 
@@ -429,7 +430,7 @@ mod dialer {
             let hello = hello(&mut dialing, now);
             let reject = answer(&acceptor, availability, &hello, now);
             feed(&mut dialing, &reject, 256, now);
-            assert!(matches!(dialing.want(), Want::Done), "{status}");
+            assert_matches!(dialing.want(), Want::Done, "{status}");
             assert_eq!((is_open(1), dialing.address()), (false, Some(address(1))));
             assert_eq!(rejected(&failure(dialing)), Some((status, true)));
         }
@@ -444,21 +445,18 @@ mod dialer {
             let challenge = answer(&endpoint(ACCEPTOR), Availability::Open, &hello, now);
             feed(&mut dialing, &challenge, 256, now);
             dialing.timed_out(now + TIMEOUT / 2); // this would be the address's deadline before authentication
-            assert!(matches!(dialing.want(), Want::Write { link: Link(1), .. }));
+            assert_matches!(dialing.want(), Want::Write { link: Link(1), .. });
             dialing.written(100, now);
             dialing
         };
         let mut dialing = finishing();
         dialing.failed(reset(), now);
-        assert!(matches!(dialing.want(), Want::Done));
-        assert!(matches!(failure(dialing), DialFailure::Stream(StreamError::Io { step: Step::Finish, .. })));
+        assert_matches!(dialing.want(), Want::Done);
+        assert_matches!(failure(dialing), DialFailure::Stream(StreamError::Io { step: Step::Finish, .. }));
         let mut dialing = finishing();
         dialing.timed_out(now + TIMEOUT);
         assert!(!is_open(1));
-        assert!(matches!(
-            failure(dialing),
-            DialFailure::Stream(StreamError::NotTaken { step: Step::Finish })
-        ));
+        assert_matches!(failure(dialing), DialFailure::Stream(StreamError::NotTaken { step: Step::Finish }));
     }
 
     #[test]
@@ -504,7 +502,7 @@ mod dialer {
             let reject = answer(&other_key, Availability::Open, &hello, now);
             feed(&mut dialing, &reject, 256, now);
         }
-        assert!(matches!(dialing.want(), Want::Done));
+        assert_matches!(dialing.want(), Want::Done);
         assert_eq!(rejected(&failure(dialing)), Some((Status::UNKNOWN_KEY, false)));
     }
 
@@ -526,14 +524,14 @@ mod dialer {
         for dialer in [endpoint(ACCEPTOR), disabled(ACCEPTOR)] {
             let mut dialing = dial(&dialer, 3, now);
             dialing.connected(link(1), ChannelBinding::None, fresh(1), now);
-            assert!(matches!(dialing.want(), Want::Done));
+            assert_matches!(dialing.want(), Want::Done);
             assert!(!is_open(1));
-            assert!(matches!(failure(dialing), DialFailure::Handshake(DialError::Direction { .. }))); // H-1
+            assert_matches!(failure(dialing), DialFailure::Handshake(DialError::Direction { .. })); // H-1
         }
         let first = target().key_index(1);
         let mut dialing = Dialing::new(&endpoint(DIALER), first, addresses(2), now + TIMEOUT, now);
         dialing.connected(link(1), ChannelBinding::None, fresh(1), now);
-        assert!(matches!(failure(dialing), DialFailure::Handshake(DialError::NoSuchKey { keys: 1 })));
+        assert_matches!(failure(dialing), DialFailure::Handshake(DialError::NoSuchKey { keys: 1 }));
     }
 
     #[test]
@@ -548,7 +546,7 @@ mod dialer {
         let hello = written(&mut dialing, now);
         let reject = answer(&endpoint(ACCEPTOR), Availability::Open, &hello, now);
         feed(&mut dialing, &reject, 256, now);
-        assert!(matches!(dialing.want(), Want::Done), "the next key would need a new connection");
+        assert_matches!(dialing.want(), Want::Done, "the next key would need a new connection");
         assert_eq!(rejected(&failure(dialing)), Some((Status::UNKNOWN_KEY, false)));
 
         let mut dialing = on(&endpoint(DIALER));
@@ -562,18 +560,16 @@ mod dialer {
     #[test]
     fn an_abandoned_attempt_reports_the_pending_step() {
         let now = Instant::now();
-        assert!(
-            matches!(failure(dial(&endpoint(DIALER), 2, now)), DialFailure::Connect { address: first, source }
-        if first == address(1) && source.kind() == io::ErrorKind::TimedOut)
-        );
+        assert_matches!(failure(dial(&endpoint(DIALER), 2, now)), DialFailure::Connect { address: first, source }
+        if first == address(1) && source.kind() == io::ErrorKind::TimedOut);
         let mut dialing = dial(&endpoint(DIALER), 2, now);
         hello(&mut dialing, now);
         dialing.received(&[0; 17], now);
         let missing = failure(dialing);
-        assert!(matches!(
+        assert_matches!(
             missing,
             DialFailure::Stream(StreamError::TimedOut { step: Step::Challenge, received: 17 })
-        ));
+        );
     }
 }
 
@@ -583,6 +579,7 @@ mod fallback {
     use super::*;
     use crate::proto::exchange::{Step, StreamError};
     use replink_handshake::{Availability, DialError};
+    use std::assert_matches;
 
     /// Makes the current address fail in some way before the peer is authenticated.
     type Fault = fn(&mut Dialing<Link>, Instant);
@@ -683,7 +680,7 @@ mod fallback {
             // At the last address, the same failure ends the attempt.
             let mut dialing = dial(&endpoint(DIALER), 1, now);
             fault(&mut dialing, now);
-            assert!(matches!(dialing.want(), Want::Done), "{case}");
+            assert_matches!(dialing.want(), Want::Done, "{case}");
             assert_eq!((dialing.address(), is_open(1)), (Some(address(1)), false), "{case}");
             failure(dialing);
         }
@@ -700,11 +697,8 @@ mod fallback {
 
             let mut dialing = dial(&endpoint(DIALER), 1, now);
             answers(&mut dialing, now, |_| forged_reject(status));
-            assert!(
-                matches!(failure(dialing), DialFailure::Handshake(DialError::Rejected(reject))
-                if reject.status == status && !reject.authenticated),
-                "{status}"
-            );
+            assert_matches!(failure(dialing), DialFailure::Handshake(DialError::Rejected(reject))
+                if reject.status == status && !reject.authenticated, "{status}");
         }
     }
 
@@ -744,25 +738,25 @@ mod fallback {
         dialing.failed(io::ErrorKind::ConnectionRefused.into(), start + 2 * second);
         assert_eq!((connects_to(&mut dialing), dialing.until()), (Some(address(3)), start + 6 * second));
         dialing.timed_out(start + 6 * second);
-        assert!(matches!(dialing.want(), Want::Done));
+        assert_matches!(dialing.want(), Want::Done);
     }
 
     #[test]
     fn no_address_is_tried_after_the_deadline() {
         let now = Instant::now();
         let mut dialing = Dialing::<Link>::new(&endpoint(DIALER), target(), addresses(2), now, now);
-        assert!(matches!(dialing.want(), Want::Done));
-        assert!(matches!(failure(dialing), DialFailure::Connect { address: first, source }
-        if first == address(1) && source.kind() == io::ErrorKind::TimedOut));
+        assert_matches!(dialing.want(), Want::Done);
+        assert_matches!(failure(dialing), DialFailure::Connect { address: first, source }
+        if first == address(1) && source.kind() == io::ErrorKind::TimedOut);
 
         // The same holds if the first address fails at the deadline.
         let mut dialing = dial(&endpoint(DIALER), 2, now);
         hello(&mut dialing, now);
         dialing.received(&[], now + TIMEOUT);
-        assert!(matches!(dialing.want(), Want::Done));
+        assert_matches!(dialing.want(), Want::Done);
 
         let dialing = Dialing::<Link>::new(&endpoint(DIALER), target(), Vec::new(), now + TIMEOUT, now);
-        assert!(matches!(failure(dialing), DialFailure::NoAddress));
+        assert_matches!(failure(dialing), DialFailure::NoAddress);
     }
 
     #[test]
@@ -785,19 +779,19 @@ mod fallback {
         };
         for faults in [[close, refuse], [refuse, close]] {
             let (failure, _) = of(faults);
-            assert!(matches!(
+            assert_matches!(
                 failure,
                 DialFailure::Stream(StreamError::Closed { step: Step::Challenge, received: 0 })
-            ));
+            );
         }
         for faults in [[http, close], [close, http]] {
-            assert!(matches!(of(faults).0, DialFailure::Handshake(DialError::Frame(_))));
+            assert_matches!(of(faults).0, DialFailure::Handshake(DialError::Frame(_)));
         }
         let (failure, at) = of([hinting, http]);
-        assert!(matches!(failure, DialFailure::Handshake(DialError::Rejected(_))));
+        assert_matches!(failure, DialFailure::Handshake(DialError::Rejected(_)));
         assert_eq!(at, address(1), "the address of the reported failure");
         let (failure, at) = of([refuse, refuse]);
-        assert!(matches!(failure, DialFailure::Connect { address: last, .. } if last == address(2)));
+        assert_matches!(failure, DialFailure::Connect { address: last, .. } if last == address(2));
         assert_eq!(at, address(2), "the last among equals");
     }
 
@@ -917,6 +911,7 @@ mod acceptor {
     use super::*;
     use crate::proto::exchange::{AcceptFailure, Declined, Step, StreamError};
     use replink_handshake::{Availability, Rejection};
+    use std::assert_matches;
 
     fn accept(acceptor: &Endpoint, now: Instant) -> Accepting<Link> {
         Accepting::new(link(2), acceptor, ChannelBinding::None, now + TIMEOUT)
@@ -935,7 +930,7 @@ mod acceptor {
     }
 
     fn failed(mut accepting: Accepting<Link>) -> AcceptFailure {
-        assert!(matches!(accepting.want(), Want::Done));
+        assert_matches!(accepting.want(), Want::Done);
         assert!(!is_open(2));
         match accepting.finish() {
             Accepted::Failed(failure) => failure,
@@ -967,11 +962,11 @@ mod acceptor {
             let hello = hello(&mut dial(dialer, 1, now), now);
             let mut accepting = accept(acceptor, now);
             feed(&mut accepting, &hello[..255], 256, now);
-            assert!(matches!(accepting.want(), Want::Read { link: Link(2), at_most: 1 }));
+            assert_matches!(accepting.want(), Want::Read { link: Link(2), at_most: 1 });
             feed(&mut accepting, &hello[255..], 256, now);
-            assert!(matches!(accepting.want(), Want::Answer));
+            assert_matches!(accepting.want(), Want::Answer);
             accepting.answer(availability, fresh(2), now);
-            assert!(matches!(accepting.want(), Want::Done));
+            assert_matches!(accepting.want(), Want::Done);
             let rejection = rejection(accepting);
             assert_eq!((rejection.status, rejection.authenticated), (status, *proved));
         }
@@ -1032,8 +1027,9 @@ mod acceptor {
                     feed(&mut accepting, &[header, tail].concat(), piece, now);
                     let failure = failed(accepting);
                     let text = failure.to_string();
-                    assert!(
-                        matches!(failure, AcceptFailure::Stream(StreamError::ProxyHeader { .. })),
+                    assert_matches!(
+                        failure,
+                        AcceptFailure::Stream(StreamError::ProxyHeader { .. }),
                         "{text}"
                     );
                     assert!(text.contains(&format!("PROXY protocol v{version}")), "{text}");
@@ -1048,7 +1044,7 @@ mod acceptor {
         let now = Instant::now();
         let (_dialing, mut accepting) = challenged(&endpoint(DIALER), &endpoint(ACCEPTOR), now);
         feed(&mut accepting, &b"PROXY UNKNOWN\r\n ".repeat(16), 256, now);
-        assert!(matches!(accepting.finish(), Accepted::Rejected(_)));
+        assert_matches!(accepting.finish(), Accepted::Rejected(_));
     }
 
     #[test]
@@ -1057,7 +1053,7 @@ mod acceptor {
         let (mut dialing, mut accepting) = challenged(&endpoint(DIALER), &endpoint(ACCEPTOR), now);
         let finish = written(&mut dialing, now);
         feed(&mut accepting, &finish, 256, now);
-        assert!(matches!(accepting.want(), Want::Done));
+        assert_matches!(accepting.want(), Want::Done);
         let Accepted::Proved(verified) = accepting.finish() else {
             panic!("the dialer was not authenticated")
         };
@@ -1114,16 +1110,13 @@ mod acceptor {
         let mut accepting = ends();
         accepting.received(&[0], now);
         accepting.received(&[], now);
-        assert!(matches!(failed(accepting), AcceptFailure::Stream(StreamError::Closed { received: 1, .. })));
+        assert_matches!(failed(accepting), AcceptFailure::Stream(StreamError::Closed { received: 1, .. }));
         let mut accepting = ends();
         accepting.failed(reset(), now);
-        assert!(matches!(
-            failed(accepting),
-            AcceptFailure::Stream(StreamError::Io { step: Step::Finish, .. })
-        ));
+        assert_matches!(failed(accepting), AcceptFailure::Stream(StreamError::Io { step: Step::Finish, .. }));
         let (_, mut accepting) = challenged(&endpoint(DIALER), &endpoint(ACCEPTOR), now);
         accepting.received(&[], now);
-        assert!(matches!(failed(accepting), AcceptFailure::Stream(StreamError::Closed { received: 0, .. })));
+        assert_matches!(failed(accepting), AcceptFailure::Stream(StreamError::Closed { received: 0, .. }));
     }
 
     #[test]
@@ -1139,20 +1132,16 @@ mod acceptor {
             };
             let mut accepting = begun();
             accepting.received(&[], now);
-            assert!(
-                matches!(failed(accepting), AcceptFailure::Stream(StreamError::Closed { step: Step::Hello, received: found })
-            if found == received)
-            );
+            assert_matches!(failed(accepting), AcceptFailure::Stream(StreamError::Closed { step: Step::Hello, received: found })
+            if found == received);
             let mut accepting = begun();
             accepting.timed_out(now + TIMEOUT);
-            assert!(
-                matches!(failed(accepting), AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received: found })
-            if found == received)
-            );
-            assert!(matches!(
+            assert_matches!(failed(accepting), AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received: found })
+            if found == received);
+            assert_matches!(
                 begun().finish(),
                 Accepted::Failed(AcceptFailure::Stream(StreamError::TimedOut { .. }))
-            ));
+            );
         }
         let hello = hello(&mut dial(&endpoint(DIALER), 1, now), now);
         let begun = || {
@@ -1162,10 +1151,10 @@ mod acceptor {
         };
         let mut accepting = begun();
         accepting.timed_out(now + TIMEOUT); // `answer` was not called in time
-        assert!(matches!(
+        assert_matches!(
             failed(accepting),
             AcceptFailure::Stream(StreamError::TimedOut { step: Step::Hello, received: 256 })
-        ));
+        );
         for broken in 0..3 {
             let mut accepting = begun();
             accepting.answer(Availability::Open, fresh(2), now);
@@ -1189,12 +1178,9 @@ mod acceptor {
         let now = Instant::now();
         let mut accepting = accept(&endpoint(ACCEPTOR), now);
         accepting.received(&[0], just_before(now + TIMEOUT));
-        assert!(matches!(accepting.want(), Want::Read { .. }));
+        assert_matches!(accepting.want(), Want::Read { .. });
         accepting.received(&[0], now + TIMEOUT);
-        assert!(matches!(
-            failed(accepting),
-            AcceptFailure::Stream(StreamError::TimedOut { received: 2, .. })
-        ));
+        assert_matches!(failed(accepting), AcceptFailure::Stream(StreamError::TimedOut { received: 2, .. }));
         // The Finish gets only the time that the Hello left over.
         let mut accepting = accept(&endpoint(ACCEPTOR), now);
         let (hello, later) = (hello(&mut dial(&endpoint(DIALER), 1, now), now), now + TIMEOUT / 2);
@@ -1229,6 +1215,7 @@ mod linger {
     use super::*;
     use crate::proto::exchange::{LINGER_BYTES_MAX, LINGER_TIME_MAX, Leaving};
     use replink_handshake::Availability;
+    use std::assert_matches;
 
     fn leaving(deadline: Duration, now: Instant) -> Leaving<Link> {
         let hello = hello(&mut dial(&endpoint(DIALER), 1, now), now);
@@ -1246,8 +1233,9 @@ mod linger {
     fn lingering(now: Instant) -> Leaving<Link> {
         let mut leaving = leaving(TIMEOUT, now);
         assert_eq!(written(&mut leaving, now).len(), 256);
-        assert!(
-            matches!(leaving.want(), Want::EndSending { link: Link(2) }),
+        assert_matches!(
+            leaving.want(),
+            Want::EndSending { link: Link(2) },
             "nothing is written after the reject"
         );
         leaving.sending_ended();
@@ -1258,11 +1246,11 @@ mod linger {
     fn the_reject_is_written_and_further_input_is_discarded() {
         let now = Instant::now();
         let mut leaving = lingering(now);
-        assert!(matches!(leaving.want(), Want::Discard { link: Link(2), at_most: LINGER_BYTES_MAX }));
+        assert_matches!(leaving.want(), Want::Discard { link: Link(2), at_most: LINGER_BYTES_MAX });
         leaving.received(&[0; 1000], now);
-        assert!(matches!(leaving.want(), Want::Discard { .. }));
+        assert_matches!(leaving.want(), Want::Discard { .. });
         leaving.received(&[], now); // the peer has closed
-        assert!(matches!(leaving.want(), Want::Done));
+        assert_matches!(leaving.want(), Want::Done);
         assert!(!is_open(2));
         assert_eq!(leaving.finish().status, Status::BUSY);
     }
@@ -1280,7 +1268,7 @@ mod linger {
                 dropped += piece;
                 assert!(dropped < LINGER_BYTES_MAX + 2 * piece, "discarding does not stop");
             }
-            assert!(matches!(leaving.want(), Want::Done));
+            assert_matches!(leaving.want(), Want::Done);
             assert!(dropped >= LINGER_BYTES_MAX);
         }
     }
@@ -1299,16 +1287,16 @@ mod linger {
             leaving.timed_out(just_before(end));
             assert!(!matches!(leaving.want(), Want::Done));
             leaving.timed_out(end);
-            assert!(matches!(leaving.want(), Want::Done));
+            assert_matches!(leaving.want(), Want::Done);
             assert!(!is_open(2));
         }
         // The limit holds even if the peer keeps sending or accepting one byte at a time.
         let mut leaving = lingering(now);
         leaving.received(&[0], end);
-        assert!(matches!(leaving.want(), Want::Done));
+        assert_matches!(leaving.want(), Want::Done);
         let mut leaving = super::linger::leaving(TIMEOUT, now);
         leaving.written(1, end);
-        assert!(matches!(leaving.want(), Want::Done));
+        assert_matches!(leaving.want(), Want::Done);
     }
 
     #[test]
@@ -1327,12 +1315,12 @@ mod linger {
                 0 => leaving.written(0, now),
                 _ => leaving.failed(reset(), now),
             }
-            assert!(matches!(leaving.want(), Want::Done));
+            assert_matches!(leaving.want(), Want::Done);
             assert!(!is_open(2));
             leaving.received(&[1], now);
             leaving.written(1, now);
             leaving.sending_ended();
-            assert!(matches!(leaving.want(), Want::Done));
+            assert_matches!(leaving.want(), Want::Done);
             assert_eq!(leaving.finish().status, Status::BUSY);
         }
     }
@@ -1343,6 +1331,7 @@ mod migration {
 
     use super::*;
     use replink_handshake::{Authentication, DialError};
+    use std::assert_matches;
 
     pub(super) fn migrating(replica: u8) -> Endpoint {
         Endpoint::new(EndpointSettings { migrating: true, ..settings(replica, &[KEY]) }).unwrap()
@@ -1431,7 +1420,7 @@ mod migration {
             assert!(!with_key(bytes));
             dialing.failed(reset(), now);
         }
-        assert!(matches!(dialing.want(), Want::Done));
+        assert_matches!(dialing.want(), Want::Done);
     }
 
     /// The peer's address may now belong to another replica.
@@ -1453,19 +1442,16 @@ mod migration {
             let mut dialing = dial(&migrating(DIALER), 1, now);
             hello(&mut dialing, now);
             feed(&mut dialing, &forged_reject(status), 256, now);
-            assert!(matches!(dialing.want(), Want::Done), "{status}");
+            assert_matches!(dialing.want(), Want::Done, "{status}");
         }
         let strict = with_flags(ACCEPTOR, REQUIRED);
         let settings = EndpointSettings { migrating: true, flags: OFF, ..settings(DIALER, &[KEY]) };
         let mut dialing = dial(&Endpoint::new(settings).unwrap(), 1, now);
         let hello = hello(&mut dialing, now);
         feed(&mut dialing, &answer(&strict, Availability::Open, &hello, now), 256, now);
-        assert!(matches!(dialing.want(), Want::Done));
+        assert_matches!(dialing.want(), Want::Done);
         let failure = failure(dialing);
-        assert!(
-            matches!(&failure, DialFailure::Handshake(DialError::Rejected(reject)) if reject.authenticated),
-            "{failure:?}"
-        );
+        assert_matches!(&failure, DialFailure::Handshake(DialError::Rejected(reject)) if reject.authenticated);
     }
 }
 
@@ -1475,6 +1461,7 @@ mod version_one {
     use super::*;
     use crate::proto::exchange::{AcceptFailure, VersionOneKeys};
     use replink_handshake::Authentication;
+    use std::assert_matches;
 
     fn version_one(replica: u8, keys: &[u8]) -> Endpoint {
         let settings = settings(replica, keys);
@@ -1497,7 +1484,7 @@ mod version_one {
         if finish.is_empty() {
             assert!(!is_open(1), "the dialer disconnects");
             accepting.received(&[], now);
-            assert!(matches!(accepting.finish(), Accepted::Failed(AcceptFailure::Stream(_))));
+            assert_matches!(accepting.finish(), Accepted::Failed(AcceptFailure::Stream(_)));
             return None;
         }
         feed(&mut accepting, &finish, 256, now);
@@ -1612,7 +1599,7 @@ mod version_one {
             let mut finish = written(&mut dialing, now);
             finish[changed] ^= 1;
             feed(&mut accepting, &finish, 256, now);
-            assert!(matches!(accepting.finish(), Accepted::Rejected(_)));
+            assert_matches!(accepting.finish(), Accepted::Rejected(_));
             assert_eq!(keys.index(ReplicaId(DIALER)), next, "byte {changed}");
         }
     }

@@ -1,5 +1,6 @@
 //! Unit tests of the gate, and a randomized comparison with a reference model.
 
+use std::assert_matches;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -98,7 +99,7 @@ fn a_flood_cannot_take_reserved_slots() {
     assert_eq!(gate.admit(unknown(99), now).unwrap_err(), Refused::Full { pending: 24, kept_back: 8 });
     for replica in [replicas[1], replicas[2]] {
         let reserved: Vec<_> = (0..4).map(|_| gate.admit(replica, now).unwrap()).collect();
-        assert!(matches!(gate.admit(replica, now).unwrap_err(), Refused::Full { .. }));
+        assert_matches!(gate.admit(replica, now).unwrap_err(), Refused::Full { .. });
         release_all(&mut gate, reserved);
     }
     release_all(&mut gate, flood.into_iter().chain(unknown_sources));
@@ -204,7 +205,7 @@ fn unknown_sources_get_busy_above_the_high_water_mark_with_growing_waits() {
     assert_eq!(gate.availability(&slots[0], now), Availability::Open);
     // An address whose exemption has expired is an unknown source again.
     slots.extend(fill(&mut gate, now));
-    assert!(matches!(gate.availability(&known, now + PROVEN_FOR), Availability::Busy { .. }));
+    assert_matches!(gate.availability(&known, now + PROVEN_FOR), Availability::Busy { .. });
 }
 
 #[test]
@@ -220,7 +221,7 @@ fn draining_applies_to_every_admitted_connection() {
     let draining = Availability::Draining { retry_after_ms: RETRY_AFTER_MS_MAX };
     assert_eq!(gate.availability(slots.first().unwrap(), now), draining);
     // The limits still apply.
-    assert!(matches!(gate.admit(unknown(99), now), Err(Refused::Full { .. })));
+    assert_matches!(gate.admit(unknown(99), now), Err(Refused::Full { .. }));
 }
 
 #[test]
@@ -235,10 +236,10 @@ fn terms_and_roster_change_without_losing_count() {
     gate.replace_terms(Terms { handshake_timeout: TIMEOUT * 2, ..terms(4, 4) });
     assert_eq!((gate.pending(), gate.reserved_in_use, gate.shares.reserved), (16, 2, 2));
     assert_eq!(gate.admit(replica, now).unwrap_err(), Refused::Full { pending: 16, kept_back: 0 });
-    assert!(matches!(
+    assert_matches!(
         gate.availability(&slots[8], now),
         Availability::Busy { retry_after_ms: RETRY_AFTER_MS_MAX }
-    ));
+    );
 
     // An address removed from the roster now counts with its /64.
     gate.replace_terms(terms(32, 8));

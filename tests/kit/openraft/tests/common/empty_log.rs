@@ -1,5 +1,6 @@
 //! Founders that start with an empty log. There are three, and the test is host 9.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -141,7 +142,7 @@ fn a_wiped_follower_stops_with_the_remedy() {
         let wiped = &founders[(found(&founders).await + 1) % 3];
         wiped.stop_and_wipe().await;
         wiped.start(Start::Checked);
-        assert!(matches!(wiped.checked().await, Err(EmptyLogError::LostLog)));
+        assert_matches!(wiped.checked().await, Err(EmptyLogError::LostLog));
     });
 }
 
@@ -173,7 +174,7 @@ fn a_removed_founder_does_not_found_again() {
         let leader = founders[found(&founders[..2]).await].raft().unwrap();
         leader.change_membership([node_id(0), node_id(1)], false).await.unwrap();
         founders[2].start(Start::Checked);
-        assert!(matches!(founders[2].checked().await, Err(EmptyLogError::NotMember)));
+        assert_matches!(founders[2].checked().await, Err(EmptyLogError::NotMember));
     });
 }
 

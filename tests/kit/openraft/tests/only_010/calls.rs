@@ -1,5 +1,6 @@
 //! Single RPCs. The test is host 0, and uses a client as the leader of term 1 would.
 
+use std::assert_matches;
 use std::future::pending;
 use std::io::{self, Cursor};
 
@@ -182,12 +183,9 @@ fn only_a_lost_request_is_retried_without_backoff() {
         let mut client = client(network(config(2)).await.group(0)).await;
         turmoil::partition("host-0", "host-1");
         let timed_out = client.vote(VoteRequest::new(vote(), None), option()).await;
-        assert!(
-            matches!(&timed_out, Err(RPCError::Timeout(error)) if error.id == node_id(0)),
-            "{timed_out:?}"
-        );
+        assert_matches!(&timed_out, Err(RPCError::Timeout(error)) if error.id == node_id(0));
         let lost = send(&mut client, vec![append(0..1, 8)]).await;
-        assert!(matches!(*lost, [Err(RPCError::Network(_))]), "{lost:?}");
+        assert_matches!(*lost, [Err(RPCError::Network(_))]);
         assert_unreachable(&send(&mut client, vec![append(0..1, 8)]).await, "the link is down");
     });
 }
@@ -230,7 +228,7 @@ fn a_snapshot_keeps_to_the_rate_limit_and_stops_when_cancelled() {
             ReplicationClosed::new("cancelled")
         };
         let cancelled = client.full_snapshot(vote(), snapshot(4 << 20), cancel, option()).await;
-        assert!(matches!(cancelled, Err(StreamingError::Closed(_))), "{cancelled:?}");
+        assert_matches!(cancelled, Err(StreamingError::Closed(_)));
         sleep(10 * SECOND).await;
         assert!(disk.lines().is_empty());
 
@@ -266,9 +264,7 @@ fn a_part_of_a_snapshot_is_never_installed() {
     run_test(sim, 0, async move || {
         let mut client = client(network(config(2)).await.group(0).snapshots(BrokenDisk)).await;
         let failed = client.full_snapshot(vote(), snapshot(1000), pending(), option()).await;
-        assert!(
-            matches!(&failed, Err(StreamingError::Unreachable(error)) if error.to_string().contains("bad sector"))
-        );
+        assert_matches!(&failed, Err(StreamingError::Unreachable(error)) if error.to_string().contains("bad sector"));
         sleep(SECOND).await;
         assert!(disk.lines().is_empty());
     });
@@ -413,7 +409,7 @@ fn a_stalled_group_holds_a_bounded_backlog_and_recovers() {
         let appends = || vec![append(0..1, 5 << 20)];
         for _ in 0..3 {
             let responses = send(&mut client, appends()).await;
-            assert!(matches!(*responses, [Err(RPCError::Timeout(_))]), "{responses:?}");
+            assert_matches!(*responses, [Err(RPCError::Timeout(_))]);
         }
         assert_unreachable(&send(&mut client, appends()).await, "queue there is full");
         disk.is_stalled.send_replace(false);
@@ -470,7 +466,7 @@ fn a_snapshot_that_is_slow_to_install_gets_more_time() {
     run_test(sim, 0, async move || {
         let mut client = client(network(config(2)).await.group(0)).await;
         let first = client.full_snapshot(vote(), snapshot(100), pending(), option()).await;
-        assert!(matches!(first, Err(StreamingError::Timeout(_))), "{first:?}");
+        assert_matches!(first, Err(StreamingError::Timeout(_)));
         client.full_snapshot(vote(), snapshot(100), pending(), option()).await.unwrap();
         assert_eq!(disk.lines(), [line(0, 100)]);
     });
@@ -560,7 +556,7 @@ fn a_snapshot_that_loses_its_link_is_not_installed_and_can_be_sent_again() {
                 sleep(SECOND).await;
                 turmoil::partition("host-0", "host-1");
             });
-        assert!(matches!(lost, Err(StreamingError::Network(_))), "{lost:?}");
+        assert_matches!(lost, Err(StreamingError::Network(_)));
         turmoil::repair("host-0", "host-1");
         cluster.wait_for_peer(ReplicaId(1)).await.unwrap();
         assert!(disk.lines().is_empty());

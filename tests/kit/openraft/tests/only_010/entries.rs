@@ -1,5 +1,6 @@
 //! Entries that an encoding cannot carry, with and without `Group::check_entry`.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::{self, Cursor};
 use std::net::IpAddr;
@@ -93,7 +94,7 @@ fn the_check_passes_only_the_commands_that_a_follower_applies_unchanged() {
                     raft.client_write(command.clone()).await.unwrap();
                     written.push(command);
                 } else {
-                    assert!(matches!(checked, Err(EntryError::Encode(_))), "{command:?}: {checked:?}");
+                    assert_matches!(checked, Err(EntryError::Encode(_)), "{command:?}: {checked:?}");
                 }
             }
             until(|| *follower.applied.borrow() == written).await;

@@ -1,5 +1,6 @@
 //! Nodes on `replink-tokio`'s turmoil driver.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::fmt::Write;
 use std::net::TcpListener;
@@ -156,7 +157,7 @@ fn held_link_pushes_back_and_then_delivers_everything() {
         assert!(sent < 50, "the network buffers without limit");
         replicas.sim.step().unwrap();
     };
-    assert!(matches!(refused.cause(), SendCause::Backpressure { .. }), "{refused}");
+    assert_matches!(refused.cause(), SendCause::Backpressure { .. }, "{refused}");
     replicas.sim.release("alpha", "beta");
     replicas.run_until("all have arrived", |replicas| replicas.history[1].borrow().bodies.len() == sent);
     assert_eq!(replicas.history[1].borrow().downs, []);

@@ -8,6 +8,7 @@ mod contract;
 mod release;
 mod transfer;
 
+use std::assert_matches;
 use std::io;
 use std::mem::DropGuard;
 use std::net::SocketAddr;
@@ -113,7 +114,7 @@ impl World {
                 then(self, index, ended);
             }
             while let Some(ended) = self.drivers[index].next_received() {
-                assert!(matches!(ended, Completion::Received { .. }));
+                assert_matches!(ended, Completion::Received { .. });
                 then(self, index, ended);
             }
         }

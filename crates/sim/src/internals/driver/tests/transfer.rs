@@ -5,6 +5,7 @@ use replink_transport::Bytes;
 use replink_transport::codec::GatherWrite;
 use replink_transport::driver::Socket;
 use replink_transport::memory::SendBatch;
+use std::assert_matches;
 use std::io::IoSlice;
 
 use super::*;
@@ -115,7 +116,7 @@ fn all_bytes_arrive_in_order_before_the_end_of_stream() {
             "wrong or missing bytes: received {}",
             transfer.received.len()
         );
-        assert!(matches!(transfer.far_end, Some(Ok(0))), "{:?}", transfer.far_end);
+        assert_matches!(transfer.far_end, Some(Ok(0)));
         assert!(transfer.near_end.is_none());
     });
 }

@@ -1,6 +1,7 @@
 //! Replacing a link by its successor (C-3, D-13, D-14), including a goodbye that arrives before the successor
 //! does.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use replink_frame::{GoodbyeReason, ReplicaId};
@@ -199,7 +200,7 @@ fn a_link_is_not_renewed_for_its_age_while_an_older_one_closes() {
         assert_eq!(harness.wait(age), []);
     }
     harness.handle_closed(old, DownReason::Lost(Loss::Ended), 0);
-    assert!(matches!(harness.wait_ms(200)[..], [(_, Action::Dial { .. })]));
+    assert_matches!(harness.wait_ms(200)[..], [(_, Action::Dial { .. })]);
 }
 
 /// D-14: the holder of a leaked key cannot hold up the replica's new link for longer by continuing to send.

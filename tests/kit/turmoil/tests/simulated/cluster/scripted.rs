@@ -1,5 +1,6 @@
 //! Scripted tests of two `Cluster`s, whose outcome depends on the time.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
@@ -287,13 +288,13 @@ fn disconnect_in_a_renewal_gives_both_ends_one_reconnect() {
                 let mut ends = pair(config, disconnect_once).await;
                 *armed.lock().unwrap() = Some(ends[usize::from(judge.0)].0.clone());
                 for (_, incoming) in &mut ends {
-                    assert!(matches!(incoming.recv().await, Some(Received::PeerUp(_))));
-                    assert!(matches!(incoming.recv().await, Some(Received::PeerDown(_))));
-                    assert!(matches!(incoming.recv().await, Some(Received::PeerUp(_))));
+                    assert_matches!(incoming.recv().await, Some(Received::PeerUp(_)));
+                    assert_matches!(incoming.recv().await, Some(Received::PeerDown(_)));
+                    assert_matches!(incoming.recv().await, Some(Received::PeerUp(_)));
                 }
                 ends[usize::from(peer.0)].0.send(judge, &blob(1)).await.unwrap();
                 let next = ends[usize::from(judge.0)].1.recv().await;
-                assert!(matches!(next, Some(Received::Message(..))), "{next:?}");
+                assert_matches!(next, Some(Received::Message(..)));
             });
         }
     }

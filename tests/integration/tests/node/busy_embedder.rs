@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use replink_frame::ReplicaId;
+use replink_frame::{GoodbyeReason, ReplicaId};
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{
@@ -209,6 +209,23 @@ fn dropped_shard_stops_its_node() {
             fixture.close(0);
             poll_until(&mut nodes, "the port refuses connections", |_| TcpStream::connect(address).is_err());
         }
+    });
+}
+
+/// A server may stop its workers before it calls `shutdown`.
+#[test]
+fn links_close_gracefully_if_another_shard_is_dropped_without_a_panic() {
+    with_watchdog(|| {
+        let fixture = ClusterFixture::new(2, "");
+        let start = |id, shards| {
+            let options = NodeOptions::new(ReplicaId(id)).placement(Placement::Function(Arc::new(|_| 0)));
+            Replica::start(&fixture, fixture.config(AUTH, FAST_RECONNECT), options, shards)
+        };
+        let mut nodes = [start(0, 2), start(1, 1)];
+        poll_until(&mut nodes, "the nodes are linked", |nodes| nodes.iter().all(|node| node.links() == 1));
+        drop(nodes[0].shards.remove(1));
+        poll_until(&mut nodes, "the link is down", |nodes| nodes[1].downs().count() == 1);
+        assert_eq!(nodes[1].downs().next().unwrap().reason, DownReason::Left(GoodbyeReason::SHUTDOWN));
     });
 }
 

@@ -126,12 +126,15 @@ impl Handle {
     ///
     /// Apart from the links in [`HandedOver::lost`], the peers notice nothing and no frame is lost. The
     /// successor gets all input not yet yielded and all frames not yet written. **`stream` must be
-    /// private, because session keys pass over it.**
+    /// private, because session keys pass over it.** The repository's `docs/internals/hand-off.md` has the
+    /// format.
     ///
     /// Each link goes down here with [`HandedOver`](crate::mesh::DownReason::HandedOver), and then every
     /// shard emits [`Event::Stopped`](crate::node::Event::Stopped). The embedder must pass on its own state,
     /// such as its log position, before the successor handles any frame. Links that a reload has retired
     /// close with a goodbye instead.
+    ///
+    /// Before this call, drop your [`Pause`](crate::node::Pause) guards, and let a key rotation finish.
     ///
     /// An answer that this process can no longer queue is left to the successor: see
     /// [`Node::take_over`](crate::Node::take_over).

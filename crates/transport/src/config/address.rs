@@ -47,6 +47,10 @@ fn hint(text: &str) -> &'static str {
 ///
 /// A host name is stored unresolved, so that reconnects follow DNS changes. The only way to construct one is
 /// to parse it from a string, which validates it.
+///
+/// A node resolves a name in the background: at startup, on reload, when a link goes down and after a failed
+/// dial. It does so at most once per second. If a lookup fails, the previous addresses stay in use. The node
+/// tries a name's addresses in turn, starting with the last that worked. They share one `handshake_timeout`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Address {

@@ -39,6 +39,9 @@ type Boxed<T> = Pin<Box<dyn Future<Output = T>>>;
 /// For a layer over a socket, use the calls that end in `_over`. They apply the limits of `[cluster.auth]`
 /// and the socket options, and notice a vanished host. For that, such a link keeps a second descriptor of the
 /// socket.
+///
+/// compio 0.19.1 works too. With that version and the polling driver, make a socket non-blocking before you
+/// give it to `from_std`.
 pub struct Duplex {
     io: Rc<dyn Io>,
     socket: Option<TcpStream>,

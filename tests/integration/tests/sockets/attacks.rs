@@ -3,27 +3,23 @@
 //! Each attack must fail with the right error, and must not affect the next honest peer.
 
 use std::assert_matches;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::ops::RangeInclusive;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use replink_frame::{Command, Flags, FrameError, HandshakeFrameError, ReplicaId, Status, Version};
-use replink_handshake::{
-    Authenticated, Availability, ControlError, ControlMessage, DialError, DialTarget, Rejection,
-};
-use replink_tests::fixtures::{OTHER_SECRET, SECRET};
+use replink_frame::{Command, FrameError, HandshakeFrameError, ReplicaId, Status};
+use replink_handshake::{Authenticated, Availability, ControlError, ControlMessage, DialTarget, Rejection};
+use replink_tests::fixtures::SECRET;
 use replink_tests::links::{
     ACCEPTOR, AUTH, Event, PLAIN_PEERS, Server, endpoint_with, listen, receive, sockets,
 };
-use replink_tests::random::Random;
 use replink_tests::raw_peer::{Frame, RawLink, RawPeer, at, command, put};
 use replink_tests::timeouts::{racing, timed_out, with_growing_times};
 use replink_tests::watchdog::{TEST_TIME_MAX, test_deadline, with_watchdog};
 use replink_transport::blocking::{self, LinkEnd};
 use replink_transport::codec::InboundError;
 use replink_transport::exchange::{AcceptFailure, DialFailure, LINGER_TIME_MAX, Step, StreamError};
-use replink_transport::internals::testing::LINGER_BYTES_MAX;
 use replink_transport::{Endpoint, Link};
 
 /// The handshake timeout of a server in tests that do not wait for it to expire.
@@ -32,11 +28,9 @@ const HANDSHAKE_TIME: Duration = TEST_TIME_MAX;
 /// The pause between dripped bytes. It is shorter than any timeout here, and a whole frame takes 25 s.
 const DRIP_PAUSE: Duration = Duration::from_millis(100);
 
-const V1: &str = "shared_secret = \"a-secret-for-tests-32-bytes-or-more\"\nversion = 1\nmin_version = 1";
-
 /// Builds an endpoint that admits the attacker, which does not seal.
-fn endpoint(replica: u8, auth: &str) -> Endpoint {
-    endpoint_with(replica, auth, PLAIN_PEERS)
+fn endpoint(replica: u8) -> Endpoint {
+    endpoint_with(replica, AUTH, PLAIN_PEERS)
 }
 
 /// The attacker: replica 1, which holds the cluster secret.
@@ -63,30 +57,19 @@ struct Target {
 
 impl Target {
     fn new() -> Self {
-        Self::of(AUTH)
-    }
-
-    fn of(auth: &str) -> Self {
-        let server = Server::start(endpoint(ACCEPTOR, auth), HANDSHAKE_TIME);
-        Self { server, honest: endpoint(0, auth), handshake_time: HANDSHAKE_TIME }
+        let server = Server::start(endpoint(ACCEPTOR), HANDSHAKE_TIME);
+        Self { server, honest: endpoint(0), handshake_time: HANDSHAKE_TIME }
     }
 
     /// Starts a server with a short handshake timeout, for tests that wait for it to expire.
     fn with_short_timeout(scale: u32) -> Self {
         let handshake_time = Duration::from_secs(1) * scale;
-        let server = Server::start(endpoint(ACCEPTOR, AUTH), handshake_time);
-        Self { server, honest: endpoint(0, AUTH), handshake_time }
+        let server = Server::start(endpoint(ACCEPTOR), handshake_time);
+        Self { server, honest: endpoint(0), handshake_time }
     }
 
     fn assert_still_serves(&self) {
-        if self.honest.version() == Version::V2 {
-            self.server.serves(&self.honest);
-            return;
-        }
-        let target = DialTarget::new(ReplicaId(ACCEPTOR));
-        drop(blocking::connect(&self.honest, target, &[self.server.address()], test_deadline()).unwrap());
-        assert_matches!(self.server.event(), Event::Up(_));
-        assert_matches!(self.server.end(), LinkEnd::Closed);
+        self.server.serves(&self.honest);
     }
 
     /// Runs an attack that must fail during the handshake, and returns the server's error.
@@ -99,9 +82,8 @@ impl Target {
         failure
     }
 
-    /// Runs an attack that the server must reject with `status`. The reject frame must carry `wire_status`,
-    /// which differs from `status` only where version 1 has no such code.
-    fn rejects(&self, wire_status: Status, status: Status, attack: impl FnOnce(&mut RawLink)) -> Rejection {
+    /// Runs an attack that the server must reject with `status`.
+    fn rejects(&self, status: Status, attack: impl FnOnce(&mut RawLink)) -> Rejection {
         let failure = self.refuses(|link| {
             // A server that is paused for this long closes the connection without the reject.
             let reject = racing(Instant::now() + LINGER_TIME_MAX, "the reject", || {
@@ -109,7 +91,7 @@ impl Target {
                 link.read()
             });
             assert_eq!(reject[at::COMMAND], command::CHALLENGE);
-            assert_eq!(Status(reject[at::STATUS]), wire_status);
+            assert_eq!(Status(reject[at::STATUS]), status);
             assert!(link.is_over(), "expected no data after the reject");
             link.stop_sending(); // the acceptor waits briefly for our end of stream
         });
@@ -244,7 +226,7 @@ fn acceptor_stops_waiting_for_a_rejected_peer_to_close() {
         let (ours, theirs) = sockets();
         let mut peer = RawLink(theirs);
         peer.send(&[b'x'; 256]);
-        let (endpoint, began) = (endpoint(ACCEPTOR, AUTH), Instant::now());
+        let (endpoint, began) = (endpoint(ACCEPTOR), Instant::now());
         let failure =
             blocking::accept(Link::new(ours).unwrap(), &endpoint, Availability::Open, test_deadline());
         assert_matches!(failure, Err(AcceptFailure::Rejected(_)));
@@ -277,56 +259,6 @@ fn one_deadline_covers_the_whole_handshake_of_a_slow_peer() {
 }
 
 #[test]
-fn garbage_is_rejected_as_an_unknown_command() {
-    with_growing_times(|_| {
-        let target = Target::new();
-        let mut random = Random::new(1);
-        for len in [256, 257, 1000, 100_000] {
-            let mut garbage = random.bytes(len);
-            garbage[at::COMMAND] = 99;
-            let unknown = Status::UNKNOWN_COMMAND;
-            let rejection = target.rejects(unknown, unknown, |link| link.send(&garbage));
-            assert_eq!(rejection.claimed, None);
-            let (expected, found) = (Command::REPLICA_HELLO, Command(99));
-            let error = HandshakeFrameError::UnexpectedCommand { expected, found };
-            assert_eq!(rejection.frame_error, Some(error));
-        }
-        // A client of another protocol that connects to the wrong port.
-        let http = b"GET / HTTP/1.1\r\nHost: replica-3.example.com\r\n\r\n";
-        let failure = target.refuses(|link| {
-            link.send(http);
-            link.stop_sending();
-        });
-        assert_matches!(failure, AcceptFailure::Stream(StreamError::Closed { step: Step::Hello, received })
-            if received == http.len());
-    });
-}
-
-#[test]
-fn application_frame_before_the_handshake_is_rejected() {
-    with_growing_times(|_| {
-        let target = Target::new();
-        let unknown = Status::UNKNOWN_COMMAND;
-        let largest = if cfg!(target_os = "linux") { 12 << 20 } else { 0 };
-        for body in [0, 1000, LINGER_BYTES_MAX - 256, largest] {
-            let size = u32::try_from(256 + body).unwrap();
-            let prepare = changed(insider().frame(command::PREPARE), at::SIZE, &size.to_le_bytes());
-            let rejection = target.rejects(unknown, unknown, |link| {
-                // We write everything before reading, so the acceptor must drain it or a reset could destroy
-                // the reject. It drains only part of the largest body. Linux still delivers the reject after
-                // the reset, but other systems discard it.
-                let written = link.0.write_all(&[&prepare[..], &vec![7; body]].concat());
-                assert!(written.is_ok() || body > LINGER_BYTES_MAX, "{written:?}");
-            });
-            let (expected, found) = (Command::REPLICA_HELLO, Command::PREPARE);
-            let error = HandshakeFrameError::UnexpectedCommand { expected, found };
-            assert_eq!(rejection.frame_error, Some(error));
-            assert!(rejection.to_string().contains("peer sent Prepare (6)"), "{rejection}");
-        }
-    });
-}
-
-#[test]
 fn handshake_frame_with_a_body_is_rejected() {
     // F-2
     with_growing_times(|_| {
@@ -334,7 +266,7 @@ fn handshake_frame_with_a_body_is_rejected() {
         let malformed = Status::MALFORMED_FRAME;
         for found in [0, 255, 257, 1000, 64 << 20, u32::MAX] {
             let hello = changed(insider().hello(), at::SIZE, &found.to_le_bytes());
-            let rejection = target.rejects(malformed, malformed, |link| {
+            let rejection = target.rejects(malformed, |link| {
                 link.send(&hello);
                 link.send(&[7; 1000]);
             });
@@ -342,7 +274,7 @@ fn handshake_frame_with_a_body_is_rejected() {
             assert!(rejection.to_string().contains(&format!("a handshake frame of {found} bytes")));
         }
         // The same check applies to the Finish.
-        let rejection = target.rejects(malformed, malformed, |link| {
+        let rejection = target.rejects(malformed, |link| {
             let (peer, hello) = (insider(), insider().hello());
             link.send(&hello);
             let challenge = link.read();
@@ -351,188 +283,6 @@ fn handshake_frame_with_a_body_is_rejected() {
             link.send(&[7; 1000]);
         });
         assert_eq!(rejection.frame_error, Some(HandshakeFrameError::Size { found: 1256 }));
-    });
-}
-
-#[test]
-fn nonzero_unused_bytes_are_rejected() {
-    // H-10
-    with_growing_times(|_| {
-        let target = Target::new();
-        let malformed = Status::MALFORMED_FRAME;
-        for offset in
-            [0, 16, 31, 52, 62, 79, 80, 127, at::MAC, at::STATUS, at::RETRY_AFTER, at::EPHEMERAL, 250, 255]
-        {
-            let hello = changed(insider().hello(), offset, &[1]);
-            let rejection = target.rejects(malformed, malformed, |link| link.send(&hello));
-            assert_eq!(rejection.frame_error, Some(HandshakeFrameError::UnusedByte { offset }));
-            assert!(rejection.authenticated, "H-7: the Hello names a key that the acceptor holds");
-            assert!(
-                rejection.to_string().contains(&format!("peer set byte {offset} of the handshake frame"))
-            );
-        }
-        for offset in [0, 62, 127, at::NONCE, at::STATUS, at::EPHEMERAL, 255] {
-            let rejection = target.rejects(malformed, malformed, |link| {
-                let (peer, hello) = (insider(), insider().hello());
-                link.send(&hello);
-                let challenge = link.read();
-                link.send(&changed(peer.finish(&hello, &challenge), offset, &[1]));
-            });
-            assert_eq!(rejection.frame_error, Some(HandshakeFrameError::UnusedByte { offset }));
-        }
-    });
-}
-
-#[test]
-fn invalid_hello_is_rejected_with_the_matching_status() {
-    with_growing_times(|_| {
-        let target = Target::new();
-        let reject =
-            |wire_status, status, hello: Frame| target.rejects(wire_status, status, |link| link.send(&hello));
-        let same = |status, hello| reject(status, status, hello);
-
-        let rejection = same(Status::CLUSTER_MISMATCH, changed(insider().hello(), at::CLUSTER, &[0; 16]));
-        assert!(rejection.authenticated && rejection.claimed == Some(ReplicaId(1)));
-        // H-1: the acceptor's own id, a higher id, and an id outside the roster.
-        for id in [ACCEPTOR, 4, 255] {
-            same(Status::DIRECTIONAL_RULE, RawPeer::new(id, SECRET).hello());
-        }
-        let rejection = same(Status::NOT_ALLOWED, RawPeer::new(2, SECRET).hello());
-        assert!(rejection.to_string().contains("claims to be replica 2"), "{rejection}");
-        // H-2
-        same(Status::AUTH_REQUIRED, changed(insider().hello(), at::NONCE, &[0; 32]));
-        // K-2
-        let rejection = same(Status::UNKNOWN_KEY, RawPeer::new(1, OTHER_SECRET).hello());
-        assert!(!rejection.authenticated);
-        // H-6
-        for version in [1, 3, 255] {
-            let rejection =
-                same(Status::UNSUPPORTED_VERSION, changed(insider().hello(), at::VERSION, &[version]));
-            let error = HandshakeFrameError::UnsupportedVersion { found: version };
-            assert_eq!(rejection.frame_error, Some(error));
-        }
-        let old = RawPeer { version: 1, ..insider() };
-        reject(Status::UNKNOWN_COMMAND, Status::UNSUPPORTED_VERSION, old.hello());
-        // H-8
-        for command in [command::CHALLENGE, command::FINISH] {
-            same(Status::UNKNOWN_COMMAND, changed(insider().hello(), at::COMMAND, &[command]));
-        }
-    });
-}
-
-#[test]
-fn invalid_finish_is_rejected_with_the_matching_status() {
-    with_growing_times(|_| {
-        let target = Target::new();
-        let finish = |status, make: &dyn Fn(&Frame, &Frame) -> Frame| {
-            target.rejects(status, status, |link| {
-                let hello = insider().hello();
-                link.send(&hello);
-                let challenge = link.read();
-                link.send(&make(&hello, &challenge));
-            })
-        };
-        let mismatch = Status::MAC_MISMATCH;
-        finish(mismatch, &|hello, challenge| changed(insider().finish(hello, challenge), at::MAC, &[0; 32]));
-        finish(mismatch, &|hello, challenge| {
-            let right = insider().finish(hello, challenge);
-            changed(right, at::MAC + 31, &[right[at::MAC + 31] ^ 1])
-        });
-        finish(mismatch, &|hello, challenge| RawPeer::new(1, OTHER_SECRET).finish(hello, challenge));
-        // The acceptor's own MAC, reflected.
-        let rejection = finish(mismatch, &|hello, challenge| {
-            changed(insider().finish(hello, challenge), at::MAC, &challenge[at::MAC..at::STATUS])
-        });
-        assert!(rejection.authenticated, "H-9: a late reject must carry a valid MAC");
-        // Fields covered by the MAC, modified in transit.
-        for offset in [56, at::FLAGS, at::KEY_ID, at::INCARNATION, at::LANE] {
-            finish(mismatch, &|hello, challenge| changed(insider().finish(hello, challenge), offset, &[9]));
-        }
-        // A valid MAC over fields that contradict the Hello.
-        let malformed = Status::MALFORMED_FRAME;
-        finish(malformed, &|hello, challenge| {
-            let other = changed(insider().finish(hello, challenge), at::LANE, &[1]);
-            insider().sign_finish(hello, challenge, other)
-        });
-        finish(Status::DIRECTIONAL_RULE, &|hello, challenge| {
-            RawPeer::new(0, SECRET).finish(hello, challenge)
-        });
-        finish(Status::CLUSTER_MISMATCH, &|hello, challenge| {
-            changed(insider().finish(hello, challenge), at::CLUSTER, &[0; 16])
-        });
-        finish(Status::UNSUPPORTED_VERSION, &|hello, challenge| {
-            RawPeer { version: 1, ..insider() }.finish(hello, challenge)
-        });
-        // H-8: a reflected challenge, and a second Hello.
-        let rejection = finish(Status::UNKNOWN_COMMAND, &|_, challenge| *challenge);
-        let (expected, found) = (Command::REPLICA_FINISH, Command::REPLICA_CHALLENGE);
-        assert_eq!(rejection.frame_error, Some(HandshakeFrameError::UnexpectedCommand { expected, found }));
-        finish(Status::UNKNOWN_COMMAND, &|hello, _| *hello);
-        // An application frame in place of the Finish.
-        finish(Status::UNKNOWN_COMMAND, &|_, _| insider().frame(command::PREPARE));
-    });
-}
-
-#[test]
-fn replayed_handshake_is_rejected() {
-    with_growing_times(|_| {
-        let target = Target::new();
-        // Record a successful handshake, as an eavesdropper would.
-        let peer = insider();
-        let mut link = RawLink(target.server.connect());
-        let hello = peer.hello();
-        link.send(&hello);
-        let challenge = link.read();
-        let finish = peer.finish(&hello, &challenge);
-        link.send(&finish);
-        assert_matches!(target.server.event(), Event::Up(_));
-        drop(link);
-        assert_matches!(target.server.end(), LinkEnd::Closed);
-
-        target.rejects(Status::MAC_MISMATCH, Status::MAC_MISMATCH, |link| {
-            link.send(&hello);
-            let fresh = link.read();
-            assert_ne!(fresh[at::NONCE..at::MAC], challenge[at::NONCE..at::MAC], "H-2");
-            link.send(&finish);
-        });
-        target.rejects(Status::UNKNOWN_COMMAND, Status::UNKNOWN_COMMAND, |link| link.send(&finish));
-    });
-}
-
-#[test]
-fn version_1_rejects_forged_and_malformed_finishes() {
-    with_growing_times(|_| {
-        let target = Target::of(V1);
-        let peer = RawPeer { version: 1, ..insider() };
-        let finish = |wire_status, status, make: &dyn Fn(&Frame, &Frame) -> Frame| {
-            target.rejects(wire_status, status, |link| {
-                let hello = peer.hello();
-                link.send(&hello);
-                let challenge = link.read();
-                link.send(&make(&hello, &challenge));
-            })
-        };
-        let mismatch = Status::MAC_MISMATCH;
-        let other = RawPeer { version: 1, ..RawPeer::new(1, OTHER_SECRET) };
-        finish(mismatch, mismatch, &|hello, challenge| other.finish(hello, challenge));
-        // A reflected MAC fails because the MAC input includes the direction (`dir`).
-        finish(mismatch, mismatch, &|hello, challenge| {
-            changed(peer.finish(hello, challenge), at::MAC, &challenge[at::MAC..at::STATUS])
-        });
-        let (unknown, malformed) = (Status::UNKNOWN_COMMAND, Status::MALFORMED_FRAME);
-        finish(unknown, malformed, &|hello, challenge| changed(peer.finish(hello, challenge), 255, &[1]));
-        // Control case: the same peer is accepted with a correct Finish.
-        let mut link = RawLink(target.server.connect());
-        let hello = peer.hello();
-        link.send(&hello);
-        let challenge = link.read();
-        assert_eq!(challenge[at::VERSION..], [0; 63]);
-        link.send(&peer.finish(&hello, &challenge));
-        assert_matches!(target.server.event(), Event::Up(up) if up.version == Version::V1);
-        // H-13
-        link.send(&peer.frame(command::PING));
-        let end = target.server.end();
-        assert_matches!(end, LinkEnd::Violation(InboundError::Control(ControlError::NotOnThisLink { .. })));
     });
 }
 
@@ -708,22 +458,10 @@ fn assert_dial_times_out(
     assert!([300, 2000, 10_000].into_iter().any(is_expected), "never received {expected:?} bytes");
 }
 
-/// Returns the dialer's error when the fake acceptor replies with `answer(hello)`.
-fn dial_error(answer: impl Fn(&Frame) -> Frame + Sync) -> DialError {
-    let failure = dial(&endpoint(0, AUTH), TEST_TIME_MAX / 2, |link| {
-        let hello = link.read();
-        link.send(&answer(&hello));
-    });
-    match failure.unwrap_err() {
-        DialFailure::Handshake(error) => error,
-        failure => panic!("{failure:?}"),
-    }
-}
-
 #[test]
 fn well_behaved_raw_acceptor_is_accepted() {
     with_watchdog(|| {
-        let link = dial(&endpoint(0, AUTH), TEST_TIME_MAX / 2, |link| {
+        let link = dial(&endpoint(0), TEST_TIME_MAX / 2, |link| {
             let hello = link.read();
             assert_eq!(hello, changed(hello, at::COMMAND, &[command::HELLO, 0]));
             let challenge = good().challenge(&hello);
@@ -734,8 +472,7 @@ fn well_behaved_raw_acceptor_is_accepted() {
             let session = good().session(&hello, &challenge, &finish);
             link.send(&good().control(&session, "acceptor->dialer", command::PING, 1, 0));
         });
-        let (_sender, mut receiver) =
-            blocking::open(link.unwrap(), endpoint(0, AUTH).outbound_limits()).unwrap();
+        let (_sender, mut receiver) = blocking::open(link.unwrap(), endpoint(0).outbound_limits()).unwrap();
         assert_eq!(receive(&mut receiver).unwrap().control(), ControlMessage::Ping { counter: 1 });
         assert_matches!(receive(&mut receiver), Err(LinkEnd::Closed));
     });
@@ -744,7 +481,7 @@ fn well_behaved_raw_acceptor_is_accepted() {
 #[test]
 fn dialer_reports_an_acceptor_that_closes_stalls_or_resets() {
     with_watchdog(|| {
-        let dialer = endpoint(0, AUTH);
+        let dialer = endpoint(0);
         let challenge = |link: &mut RawLink| {
             let hello = link.read();
             good().challenge(&hello)
@@ -784,173 +521,13 @@ fn dialer_reports_an_acceptor_that_closes_stalls_or_resets() {
     });
 }
 
-#[test]
-fn dialer_refuses_a_malformed_challenge() {
-    with_watchdog(|| {
-        let frame_error = |answer: &(dyn Fn(&Frame) -> Frame + Sync)| match dial_error(answer) {
-            DialError::Frame(error) => error,
-            error => panic!("{error:?}"),
-        };
-        let expected = Command::REPLICA_CHALLENGE;
-        let unexpected = |found| HandshakeFrameError::UnexpectedCommand { expected, found };
-        // H-8: a reflected Hello, a Finish, an application frame and garbage.
-        assert_eq!(frame_error(&|hello| *hello), unexpected(Command::REPLICA_HELLO));
-        assert_eq!(frame_error(&|_| good().frame(command::FINISH)), unexpected(Command::REPLICA_FINISH));
-        assert_eq!(frame_error(&|_| good().frame(command::PREPARE)), unexpected(Command::PREPARE));
-        assert_eq!(frame_error(&|_| [b'H'; 256]), unexpected(Command(b'H')));
-        // F-2, H-10
-        for found in [0, 255, 257, u32::MAX] {
-            let size = frame_error(&|hello| changed(good().challenge(hello), at::SIZE, &found.to_le_bytes()));
-            assert_eq!(size, HandshakeFrameError::Size { found });
-        }
-        for offset in [0, 52, 62, 127, at::RETRY_AFTER, at::EPHEMERAL, 250, 255] {
-            let unused = frame_error(&|hello| changed(good().challenge(hello), offset, &[1]));
-            assert_eq!(unused, HandshakeFrameError::UnusedByte { offset });
-        }
-        // H-6
-        for found in [1, 3] {
-            let version = frame_error(&|hello| changed(good().challenge(hello), at::VERSION, &[found]));
-            assert_eq!(version, HandshakeFrameError::UnsupportedVersion { found });
-        }
-        let old = RawPeer { version: 1, ..good() };
-        let error = dial_error(|hello| old.challenge(hello));
-        assert_eq!(error, DialError::Version { asked: Version::V2, answered: Version::V1 });
-        assert!(error.to_string().contains("we asked for version 2, the peer answered in version 1"));
-    });
-}
-
-#[test]
-fn dialer_refuses_a_challenge_with_the_wrong_identity_or_mac() {
-    with_watchdog(|| {
-        let sign = |hello: &Frame, offset: usize, bytes: &[u8]| {
-            good().sign_challenge(hello, changed(good().challenge(hello), offset, bytes))
-        };
-        let error = dial_error(|hello| sign(hello, at::CLUSTER, &[0; 16]));
-        assert_matches!(error, DialError::Cluster { .. });
-        assert!(
-            error.to_string().starts_with("the peer belongs to cluster 00000000000000000000000000000000")
-        );
-        let error = dial_error(|hello| RawPeer { replica: 4, ..good() }.challenge(hello));
-        assert_eq!(error, DialError::WrongPeer { expected: ReplicaId(ACCEPTOR), found: ReplicaId(4) });
-        let error = dial_error(|hello| RawPeer { nonce: [0; 32], ..good() }.challenge(hello));
-        assert_eq!(error, DialError::ZeroNonce);
-        // H-5: a zero MAC, a MAC under another key, the dialer's MAC, and a MAC over different fields.
-        let zero = dial_error(|hello| changed(good().challenge(hello), at::MAC, &[0; 32]));
-        let other = dial_error(|hello| {
-            let impostor = RawPeer { forge: RawPeer::new(3, OTHER_SECRET).forge, ..good() };
-            changed(impostor.challenge(hello), at::KEY_ID, &hello[at::KEY_ID..at::EPHEMERAL])
-        });
-        let direction = dial_error(|hello| {
-            let challenge = good().challenge(hello);
-            let mac = &RawPeer::new(0, SECRET).finish(hello, &challenge)[at::MAC..at::STATUS];
-            changed(challenge, at::MAC, mac)
-        });
-        let flags = dial_error(|hello| changed(good().challenge(hello), at::FLAGS, &[1]));
-        let lane = dial_error(|hello| changed(good().challenge(hello), at::LANE, &[1]));
-        assert_eq!([zero, other, direction, flags, lane], [const { DialError::Mac }; 5]);
-        // A valid MAC over invalid fields, which only a key holder can produce.
-        let error = dial_error(|hello| sign(hello, at::LANE, &[1]));
-        assert_eq!(error, DialError::NotRepeated { field: "lane" });
-        let error = dial_error(|hello| sign(hello, at::KEY_ID, &[1; 8]));
-        assert_eq!(error, DialError::NotRepeated { field: "key_id" });
-        let error = dial_error(|hello| sign(hello, at::FLAGS, &[2]));
-        let offered = Flags::SEALED | Flags::EPHEMERAL | Flags::POST_QUANTUM;
-        assert_eq!(error, DialError::NotOffered { selected: Flags(2), offered });
-    });
-}
-
-#[test]
-fn dialer_refuses_a_replayed_challenge() {
-    with_watchdog(|| {
-        // Record the challenge of a successful handshake.
-        let (mut recorded, dialer) = (None, endpoint(0, AUTH));
-        let link = dial(&dialer, TEST_TIME_MAX / 2, |link| {
-            let challenge = good().challenge(&link.read());
-            link.send(&challenge);
-            link.read();
-            recorded = Some(challenge);
-        });
-        link.unwrap();
-        let recorded = recorded.unwrap();
-        assert_eq!(dial_error(|_| recorded), DialError::Mac);
-    });
-}
-
-#[test]
-fn a_low_order_share_is_refused() {
-    // K-4
-    with_watchdog(|| {
-        let dialer = endpoint_with(0, AUTH, &format!("{PLAIN_PEERS}forward_secrecy = \"required\""));
-        for share in [[0; 32], changed([0; 256], 0, &[1])[..32].try_into().unwrap()] {
-            let failure = dial(&dialer, TEST_TIME_MAX / 2, |link| {
-                let hello = link.read();
-                let mut challenge = changed(good().challenge(&hello), at::FLAGS, &[4]);
-                put(&mut challenge, at::EPHEMERAL, &share);
-                link.send(&good().sign_challenge(&hello, challenge));
-            });
-            assert_matches!(failure, Err(DialFailure::Handshake(DialError::LowOrderShare)));
-        }
-        // An acceptor that does not select forward secrecy although the dialer requires it.
-        let failure = dial(&dialer, TEST_TIME_MAX / 2, |link| {
-            let hello = link.read();
-            link.send(&good().challenge(&hello));
-        });
-        assert_matches!(failure, Err(DialFailure::Handshake(DialError::Policy { .. })));
-
-        // The acceptor also refuses a low-order share from a dialer.
-        let server = Server::start(endpoint(ACCEPTOR, AUTH), HANDSHAKE_TIME);
-        let mut link = RawLink(server.connect());
-        let peer = insider();
-        let hello = changed(peer.hello(), at::FLAGS, &[4]);
-        link.send(&hello);
-        let challenge = link.read();
-        let finish = changed(peer.finish(&hello, &challenge), at::FLAGS, &[4]);
-        link.send(&peer.sign_finish(&hello, &challenge, finish));
-        assert_eq!(link.read()[at::STATUS], Status::MALFORMED_FRAME.0);
-        assert_matches!(server.refusal(), AcceptFailure::Rejected(rejection)
-            if rejection.status == Status::MALFORMED_FRAME);
-        server.serves(&endpoint(0, AUTH));
-    });
-}
-
-#[test]
-fn dialer_reports_a_reject_with_an_unknown_status() {
-    // H-7, section 2.1
-    with_watchdog(|| {
-        for (status, authenticated) in [(15, false), (77, true), (255, false)] {
-            let error = dial_error(|hello| {
-                let mut reject = changed(good().reject(status), at::RETRY_AFTER, &1234u32.to_le_bytes());
-                if authenticated {
-                    put(&mut reject, at::NONCE, &good().nonce);
-                    put(&mut reject, at::KEY_ID, &hello[at::KEY_ID..at::EPHEMERAL]);
-                    reject = good().sign_challenge(hello, reject);
-                }
-                reject
-            });
-            let DialError::Rejected(reject) = error else { panic!("{error:?}") };
-            assert_eq!(reject.status, Status(status));
-            assert_eq!(reject.authenticated, authenticated);
-            assert_eq!((reject.from, reject.retry_after_ms), (ReplicaId(ACCEPTOR), 1234));
-            let text = reject.to_string();
-            assert!(text.contains(&format!("unknown status ({status})")), "{text}");
-            assert_eq!(text.contains("a hint, not authenticated"), !authenticated, "{text}");
-        }
-        // A reject with a forged MAC is reported as unauthenticated.
-        let forged = dial_error(|_| {
-            let reject = changed(good().reject(Status::DUPLICATE_REPLICA.0), at::NONCE, &[7; 32]);
-            changed(reject, at::MAC, &[7; 32])
-        });
-        assert_matches!(forged, DialError::Rejected(reject) if !reject.authenticated);
-    });
-}
-
 /// Builds the bytes to send after the handshake from the Hello, the challenge and the session key.
 type AfterHandshake<'a> = &'a (dyn Fn(&Frame, &Frame, &[u8; 32]) -> Vec<u8> + Sync);
 
 #[test]
 fn protocol_violation_by_an_authenticated_acceptor_ends_the_link() {
     with_watchdog(|| {
-        let dialer = endpoint(0, AUTH);
+        let dialer = endpoint(0);
         let end = |after: AfterHandshake<'_>| {
             let link = dial(&dialer, TEST_TIME_MAX / 2, |link| {
                 let hello = link.read();

@@ -15,6 +15,8 @@ pub mod machine;
 #[cfg(target_os = "linux")]
 pub mod name_server;
 #[cfg(target_os = "linux")]
+pub mod operated_cluster;
+#[cfg(target_os = "linux")]
 pub mod operator;
 pub mod peer;
 pub mod primary;

@@ -1,5 +1,5 @@
-//! Tests that need network namespaces or other programs: deployment files, network and machine faults,
-//! Prometheus and the Python client. Only `.ci/run full` runs them.
+//! Tests that are slow, or need network namespaces or other programs: deployment files, the harder cases of
+//! the procedures, network and machine faults, Prometheus and the Python client. The gate does not run them.
 #![allow(clippy::unwrap_used, unreachable_pub, reason = "tests fail by panicking and share support code")]
 
 #[cfg(target_os = "linux")]
@@ -17,5 +17,7 @@ mod machine_faults;
 #[cfg(target_os = "linux")]
 mod network_faults;
 mod observability;
+#[cfg(target_os = "linux")]
+mod procedures;
 #[path = "../support/mod.rs"]
 mod support;

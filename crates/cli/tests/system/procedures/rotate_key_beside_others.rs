@@ -2,8 +2,8 @@
 //! change.
 
 use super::rotate_key::{APPLY, KEY_LINE, assert_rotated, expect_exit, expect_refusal, stop_before_the_drop};
-use super::wait_for_links;
 use super::workstation::{Workstation, script_after, with_pods};
+use crate::support::operated_cluster::wait_for_links;
 use crate::support::operator::Operator;
 
 /// A setting that a reload accepts, and that would refuse every new link.

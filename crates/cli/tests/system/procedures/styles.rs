@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{assert_linked, ended, key_ids, start_cluster};
+use crate::support::operated_cluster::{assert_linked, ended, key_ids, start_cluster};
 use crate::support::operator::{Operator, SERVER_SETTINGS, Setup};
 
 const REPLICAS: [&str; 3] = ["replica 0", "replica 1", "replica 2"];

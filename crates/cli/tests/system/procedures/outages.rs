@@ -3,7 +3,7 @@
 
 use replink_tests::shard_threads::wait_until;
 
-use super::{assert_linked, ended, key_ids, wait_for_links, with_cluster};
+use crate::support::operated_cluster::{assert_linked, ended, key_ids, wait_for_links, with_cluster};
 use crate::support::operator::{Operator, Setup};
 
 fn is_ready(operator: &Operator, replica: u8) -> bool {
@@ -82,7 +82,6 @@ fn a_replica_is_added_and_removed_while_another_is_down() {
 /// The new replica dials, and waits for `reconnect_max` after each refusal. So its links come up well after
 /// the reload.
 #[test]
-#[ignore = "slow: .ci/run full runs it"]
 fn a_replica_with_the_lowest_id_is_added_while_another_is_down() {
     Operator::with(Setup::Sample, |operator| {
         for name in ["replica 0", "replica 1", "replica 2"] {
@@ -114,7 +113,6 @@ fn a_single_replica_gets_a_peer_and_loses_it() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run full runs it"]
 fn a_machine_that_is_down_is_replaced_and_another_is_removed() {
     with_cluster(Setup::Sample, |operator| {
         operator.add_machine("replica 3", 3, 4);
@@ -147,7 +145,6 @@ fn a_rotation_while_a_replica_is_down_loses_no_frame() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run full runs it"]
 fn a_leaked_key_is_retired_by_hand_while_a_replica_is_down() {
     with_cluster(Setup::Customized, |operator| {
         let before = key_ids(operator, 3);
@@ -168,7 +165,6 @@ fn a_leaked_key_is_retired_by_hand_while_a_replica_is_down() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run full runs it"]
 fn lost_key_files_are_restored_while_a_replica_is_down() {
     with_cluster(Setup::Sample, |operator| {
         let before = key_ids(operator, 1);
@@ -184,7 +180,6 @@ fn lost_key_files_are_restored_while_a_replica_is_down() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run full runs it"]
 fn a_replica_with_pair_secrets_is_removed_while_another_is_down() {
     with_cluster(Setup::Sample, |operator| {
         operator.follow("Generate a set");
@@ -198,7 +193,6 @@ fn a_replica_with_pair_secrets_is_removed_while_another_is_down() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run full runs it"]
 fn pair_secrets_are_replaced_while_a_replica_is_down() {
     with_cluster(Setup::Sample, |operator| {
         operator.follow("Generate a set");

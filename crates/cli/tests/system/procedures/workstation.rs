@@ -8,8 +8,8 @@ use std::process::Command;
 
 use replink_tests::packages::root;
 
-use super::start_cluster;
 use crate::support::machine::Machine;
+use crate::support::operated_cluster::start_cluster;
 use crate::support::operator::{Operator, Setup};
 
 pub(super) struct Workstation(pub(super) Machine);
@@ -38,7 +38,7 @@ impl Workstation {
     fn new(operator: &mut Operator) -> Self {
         let first = operator.machine("replica 0");
         let folder = first.folder.with_file_name("workstation");
-        let stand_in = root().join("crates/cli/tests/cli/procedures/kubectl");
+        let stand_in = root().join("crates/cli/tests/system/procedures/kubectl");
         symlink(stand_in, folder.with_file_name("kubectl")).unwrap();
         let mut workstation = Self(Machine::new(0, folder, first.metrics, || Command::new("sh")));
         for file in ["configuration.yaml", "replicas.yaml"] {

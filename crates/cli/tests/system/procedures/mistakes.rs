@@ -4,7 +4,7 @@ use std::fs;
 
 use replink_tests::shard_threads::wait_until;
 
-use super::{assert_linked, key_ids, probe, rotate_by_hand, with_cluster};
+use crate::support::operated_cluster::{assert_linked, key_ids, probe, rotate_by_hand, with_cluster};
 use crate::support::operator::{Operator, Setup};
 
 const LEAK: &str = "A file of pair secrets leaked";

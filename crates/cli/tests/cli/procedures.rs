@@ -1,20 +1,14 @@
 //! Runs each procedure in `docs/operating.md` as written, and checks its effect on real replicas under
-//! traffic.
+//! traffic. The binary `system` has the slower cases: mistakes, outages and Kubernetes.
 #![allow(clippy::float_cmp, reason = "the metrics compared are whole numbers")]
 
-use std::collections::BTreeSet;
 use std::fs;
 
+use crate::support::operated_cluster::{
+    assert_linked, ended, key_ids, probe, rotate_by_hand, wait_for_links, with_cluster,
+};
 use crate::support::operator::{Operator, Setup};
 use crate::support::procedure::Edit;
-
-mod mistakes;
-mod outages;
-mod pods;
-mod rotate_key;
-mod rotate_key_beside_others;
-mod styles;
-mod workstation;
 
 /// A script that succeeds if the replica refuses its files.
 const RELOAD_IS_REFUSED: &str = "replink reload --metrics $metrics; [ $? = 2 ]";
@@ -49,56 +43,6 @@ test_both_setups! {
     pair_secrets_are_introduced_restored_and_rotated,
 }
 
-/// Runs `test` on a cluster that has followed "First start".
-fn with_cluster(setup: Setup, test: impl FnOnce(&mut Operator)) {
-    Operator::with(setup, |operator| {
-        start_cluster(operator);
-        test(operator);
-    });
-}
-
-fn wait_for_links(operator: &mut Operator) {
-    operator.run_everywhere("replink status --metrics $metrics --expect linked --wait 60");
-}
-
-fn start_cluster(operator: &mut Operator) {
-    operator.follow_some("First start", 2..);
-    assert_linked(operator, 3);
-    // The ids that the manual asks the operator to compare are printed, and are equal.
-    for shown in ["\n  id = ", "\n  offered_key_id = "] {
-        let values = [0, 1, 2].map(|replica| {
-            let transcript = operator.transcript(&format!("replica {replica}"));
-            let value = transcript.split(shown).nth(1).unwrap_or_else(|| panic!("no {shown}in {transcript}"));
-            value.lines().next().unwrap().to_owned()
-        });
-        assert!(values.iter().all(|value| *value == values[0]), "{values:?}");
-    }
-}
-
-/// Asserts that every replica has a sealed link on each lane to each of the others, and expects no further
-/// peer.
-#[track_caller]
-fn assert_linked(operator: &Operator, replicas: u8) {
-    for replica in 0..replicas {
-        let samples = operator.scrape(&format!("replica {replica}"));
-        let links = (replicas - 1) * operator.setup.lanes();
-        let found = ["replink_links", "replink_sealed_links", "replink_ready"].map(|name| samples.get(name));
-        assert!(found == [links, links, 1].map(f64::from), "replica {replica} of {replicas}: {found:?}");
-        let ups = samples.all("replink_peer_up").count();
-        assert_eq!(ups, usize::from(links), "replica {replica} has the wrong roster");
-    }
-}
-
-/// Returns the key ids used by the links of the first `replicas` replicas.
-fn key_ids(operator: &Operator, replicas: u8) -> BTreeSet<String> {
-    let ids = (0..replicas).flat_map(|replica| {
-        let samples = operator.scrape(&format!("replica {replica}"));
-        let links: Vec<_> = samples.all("replink_link_info").map(str::to_owned).collect();
-        links.into_iter().map(|link| link.split("key_id=\"").nth(1).unwrap()[..16].to_owned())
-    });
-    ids.collect()
-}
-
 /// Asserts that replica 1's most recent link goes to 10.0.0.`last`.
 #[track_caller]
 fn assert_linked_to(operator: &Operator, last: u8) {
@@ -114,25 +58,6 @@ fn assert_deleted(operator: &Operator, name: &str) {
     for replica in 0..3 {
         assert!(!operator.path(&format!("replica {replica}"), file).exists(), "{file} of replica {replica}");
     }
-}
-
-/// Returns how many of a replica's links have ended per lane, excluding renewals.
-fn ended(operator: &Operator, replica: u8) -> f64 {
-    operator.scrape(&format!("replica {replica}")).sum("replink_links_ended_total")
-        / f64::from(operator.setup.lanes())
-}
-
-/// Probes replica 1 as replica 0, with this `[cluster.auth]` table, and returns the handshake status.
-fn probe(operator: &mut Operator, auth: &str) -> String {
-    let toml = fs::read_to_string(operator.path("replica 0", "cluster.toml")).unwrap();
-    let (before, rest) = toml.split_once("[cluster.auth]\n").unwrap();
-    let nodes = rest.split_once("[[").unwrap().1;
-    let other = format!("{before}[cluster.auth]\n{auth}\n[[{nodes}");
-    fs::write(operator.path("replica 0", "thief.toml"), other).unwrap();
-    let transcript =
-        operator.run("replica 0", "replink probe --json --config thief.toml --replica-id 0 --peer 1 || true");
-    let status = transcript.split("\"status\":").nth(1).unwrap_or_else(|| panic!("{transcript}"));
-    status.split('"').nth(1).unwrap().to_owned()
 }
 
 fn a_replica_is_added_and_removed(operator: &mut Operator) {
@@ -290,12 +215,6 @@ fn the_steps_after_a_leak_fail_on_a_replica_that_reads_an_old_copy() {
         assert!(operator.transcript("replica 1").contains("may read an old copy"));
         assert_eq!(operator.scrape("replica 1").get("replink_last_reload_successful"), 1.0);
     });
-}
-
-/// Runs the first `steps` steps of the manual rotation, after the one that it shares with the automatic one.
-fn rotate_by_hand(operator: &mut Operator, steps: usize) {
-    operator.follow_some("Rotate the key", ..1);
-    operator.follow_some("Rotate the key by hand", ..steps);
 }
 
 fn a_key_is_rotated_by_hand(operator: &mut Operator) {

@@ -2,7 +2,7 @@
 
 use super::outages::cut_replica_0_from_2;
 use super::workstation::{Workstation, script_after, with_pods};
-use super::{assert_linked, ended, key_ids, probe};
+use crate::support::operated_cluster::{assert_linked, ended, key_ids, probe};
 use crate::support::procedure::{Action, Step};
 
 const HEADING: &str = "Rotate the key on Kubernetes";

@@ -7,7 +7,7 @@ use replink_tests::packages::root;
 use replink_tests::skip::has_programs;
 
 use super::workstation::{Workstation, with_pods};
-use super::{assert_linked, ended, key_ids, probe};
+use crate::support::operated_cluster::{assert_linked, ended, key_ids, probe};
 use crate::support::operator::Operator;
 use crate::support::process::finish;
 
@@ -79,7 +79,6 @@ fn interrupt_a_phase(workstation: &mut Workstation) {
 }
 
 #[test]
-#[ignore = "slow: .ci/run full runs it"]
 fn the_script_resumes_after_an_interruption_at_each_change_of_the_offer() {
     with_pods(|operator, workstation| {
         let manifest = workstation.read("configuration.yaml");
@@ -108,7 +107,6 @@ fn the_script_resumes_after_an_interruption_at_each_change_of_the_offer() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run full runs it"]
 fn the_script_resumes_after_an_interruption_at_each_change_of_the_drop() {
     with_pods(|operator, workstation| {
         let manifest = workstation.read("configuration.yaml");

@@ -7,4 +7,6 @@ mod packages;
 mod pins;
 #[cfg(unix)]
 mod public_api;
+#[cfg(unix)]
+mod readme_project;
 mod sans_io;

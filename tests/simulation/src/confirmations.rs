@@ -1,4 +1,4 @@
-//! Checks what a sender is told about its frames when its link closes (C-7, D-14).
+//! Checks that the reason for the end of a link is true of the frames that were sent on it (C-7, D-14).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -45,20 +45,20 @@ impl Confirmations {
     ) -> Result<(), Broken> {
         let stream = iter::successors(Some(end), |newer| self.continues.get(newer).copied());
         let untaken: usize = stream.map(&missing).sum();
-        // The peer's stream ends with its goodbye, so all of it has arrived.
-        let has_goodbye =
-            self.graceful.contains(&end.peer()) && facts.peer_has_ended && facts.failed.is_none();
+        // The peer's stream ends with its goodbye, which reaches `end` only after the frames before it.
+        let has_goodbye = self.graceful.contains(&end.peer())
+            && facts.peer_has_ended
+            && facts.failed.is_none()
+            && missing(end.peer()) == 0;
         match reason {
             DownReason::Ended(_) if untaken > 0 => Err(broken!(
                 Goodbyes,
                 "{end:?} was told of a complete close, and {untaken} frames are missing"
             )),
-            DownReason::Lost(Loss::Unanswered) if untaken == 0 && has_goodbye && missing(end.peer()) == 0 => {
-                Err(broken!(
-                    Goodbyes,
-                    "{end:?} was warned, although its peer took every frame and said goodbye"
-                ))
-            }
+            DownReason::Lost(Loss::Unanswered) if untaken == 0 && has_goodbye => Err(broken!(
+                Goodbyes,
+                "{end:?} was warned, although its peer took every frame and said goodbye"
+            )),
             DownReason::Ended(_) | DownReason::Left(_) => {
                 self.graceful.insert(end);
                 Ok(())

@@ -16,6 +16,7 @@ use replink_tests::nodes::{
 use replink_tests::raw_peer::{RawLink, RawPeer, at, command, put};
 use replink_tests::skip::{has_other_loopback_addresses, local_host_or_1};
 use replink_tests::timeouts::{racing, with_growing_times};
+use replink_tests::warnings::Warnings;
 use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::exchange::DialFailure;
 use replink_transport::mesh::{DownReason, Loss};
@@ -118,9 +119,13 @@ fn dialer_is_rejected_with_a_retry_delay_during_shutdown() {
         node[0].handle().shutdown();
         poll_until(&mut node, "the node is closing its link", |node| node[0].links() == 0);
         let second = fixture.endpoint(1, 1);
-        let failure = poll_while(&mut node, || fixture.dial(&second, 2, 1).unwrap_err());
+        let warnings = Warnings::default();
+        let failure = tracing::subscriber::with_default(warnings.clone(), || {
+            poll_while(&mut node, || fixture.dial(&second, 2, 1).unwrap_err())
+        });
         let DialFailure::Handshake(DialError::Rejected(reject)) = failure else { panic!("{failure}") };
         assert_eq!((reject.status, reject.authenticated), (Status::DRAINING, true));
+        assert!(!warnings.all().concat().contains("draining"), "{warnings:?}");
         assert!((250..=5000).contains(&reject.retry_after_ms), "{reject:?}");
         assert!(!node[0].handle().is_stopped());
         drop(link);

@@ -2,9 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The followers of [`Crowd::Majority`].
-pub(crate) const FOLLOWERS: u8 = 20;
-
 /// What the tasks do, each in a loop. Every payload has [`REQUEST_SIZE`](crate::job::REQUEST_SIZE).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Crowd {
@@ -12,28 +9,32 @@ pub(crate) enum Crowd {
     Messages { tasks: usize },
     /// Each waits for that peer's echo.
     Requests { tasks: usize },
-    /// Each asks all [`FOLLOWERS`], and waits for the echoes of half of them.
-    Majority { tasks: usize },
+    /// Each asks all `followers`, and waits for the echoes of half of them.
+    Majority { followers: u8, tasks: usize },
 }
 
 impl Crowd {
-    pub(crate) const ALL: [Self; 5] = [
-        Self::Messages { tasks: 64 },
+    pub(crate) const ALL: [Self; 8] = [
         Self::Messages { tasks: 1024 },
         Self::Requests { tasks: 1024 },
-        Self::Requests { tasks: 10_240 },
-        Self::Majority { tasks: 64 },
+        Self::Majority { followers: 2, tasks: 1 },
+        Self::Majority { followers: 2, tasks: 8 },
+        Self::Majority { followers: 2, tasks: 64 },
+        Self::Majority { followers: 4, tasks: 1 },
+        Self::Majority { followers: 4, tasks: 8 },
+        Self::Majority { followers: 4, tasks: 64 },
     ];
 
     pub(crate) fn peers(self) -> u8 {
-        if let Self::Majority { .. } = self { FOLLOWERS } else { 1 }
+        if let Self::Majority { followers, .. } = self { followers } else { 1 }
     }
 
     pub(crate) fn label(self) -> String {
         match self {
             Self::Messages { tasks } => format!("`send`, {tasks} tasks"),
             Self::Requests { tasks } => format!("`request`, {tasks} tasks"),
-            Self::Majority { tasks } => format!("`majority` of {FOLLOWERS}, {tasks} tasks"),
+            Self::Majority { followers, tasks: 1 } => format!("{followers} followers, 1 task"),
+            Self::Majority { followers, tasks } => format!("{followers} followers, {tasks} tasks"),
         }
     }
 }

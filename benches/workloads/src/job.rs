@@ -493,6 +493,11 @@ pub(crate) struct Outcome {
     pub(crate) cores: f64,
     /// CPU seconds per second that other processes and the hypervisor took.
     pub(crate) interference: f64,
+    /// TCP segments with new data per operation, in the whole network namespace. With `TCP_NODELAY` on
+    /// loopback, that is one for each write of up to 64 KiB, whichever system call or ring has made it.
+    pub(crate) writes: f64,
+    /// Page faults of this process per operation.
+    pub(crate) page_faults: f64,
     /// The resident anonymous memory of the process at the end of the window.
     pub(crate) anonymous_bytes: u64,
 }

@@ -68,15 +68,18 @@ pub(crate) fn run(job: Job) -> Result<Outcome> {
     let percentile =
         |rank: usize| latencies.get(latencies.len() * rank / 100).map_or(0.0, Duration::as_secs_f64);
 
+    let median = |figure: fn(&Period) -> f64| Spread::of(periods.iter().map(figure)).median;
     let mean = |figure: fn(&Period) -> f64| periods.iter().map(figure).sum::<f64>() / periods.len() as f64;
     Ok(Outcome {
-        rate: Spread::of(periods.iter().map(|period| period.rate)).median,
+        rate: median(|period| period.rate),
         p50: percentile(50),
         p99: percentile(99),
         refused: METER.refused(),
         unanswered,
         cores: mean(|period| period.cores),
         interference: mean(|period| period.interference),
+        writes: median(|period| period.writes),
+        page_faults: median(|period| period.page_faults),
         anonymous_bytes: anonymous_bytes()?,
     })
 }
@@ -96,6 +99,8 @@ struct Period {
     rate: f64,
     cores: f64,
     interference: f64,
+    writes: f64,
+    page_faults: f64,
 }
 
 impl Period {
@@ -108,10 +113,13 @@ impl Period {
 
         let seconds = (end.time - start.time).as_secs_f64();
         let cores = (end.process_cpu - start.process_cpu) / seconds;
+        let operations = (end.progress - start.progress).max(1) as f64; // A busy machine can stall a turn.
         Ok(Self {
             rate: (end.progress - start.progress) as f64 / seconds,
             cores,
             interference: (end.machine_cpu - start.machine_cpu) / seconds - cores,
+            writes: (end.writes - start.writes) as f64 / operations,
+            page_faults: (end.page_faults - start.page_faults) as f64 / operations,
         })
     }
 }
@@ -123,6 +131,8 @@ struct Counters {
     process_cpu: f64,
     /// Includes the time that the hypervisor took.
     machine_cpu: f64,
+    writes: u64,
+    page_faults: i64,
 }
 
 impl Counters {
@@ -133,6 +143,7 @@ impl Counters {
             stat.split_whitespace().skip(1).take(8).map(str::parse).collect::<Result<Vec<f64>, _>>()?;
         let [user, nice, system, _idle, _iowait, irq, softirq, steal] =
             <[f64; 8]>::try_from(ticks).ok().context("/proc/stat has too few fields")?;
+        let writes = data_segments_sent()?;
         let usage = getrusage(UsageWho::RUSAGE_SELF)?;
         Ok(Self {
             // A window has too few bulk messages to count them, so count the bytes on the wire.
@@ -140,8 +151,19 @@ impl Counters {
             time: Instant::now(),
             process_cpu: (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6,
             machine_cpu: (user + nice + system + irq + softirq + steal) / TICKS_PER_SECOND,
+            writes,
+            page_faults: usage.minor_page_faults(),
         })
     }
+}
+
+fn data_segments_sent() -> Result<u64> {
+    // The file has a line of names, and then a line of their values.
+    let netstat = fs::read_to_string("/proc/net/netstat")?;
+    let mut lines = netstat.lines().filter(|line| line.starts_with("TcpExt:")).map(str::split_whitespace);
+    let (names, values) = lines.next().zip(lines.next()).context("/proc/net/netstat has no TcpExt")?;
+    let counter = iter::zip(names, values).find(|&(name, _)| name == "TCPOrigDataSent");
+    Ok(counter.context("/proc/net/netstat has no TCPOrigDataSent")?.1.parse()?)
 }
 
 fn anonymous_bytes() -> Result<u64> {

@@ -51,7 +51,12 @@ pub(super) fn spawn_multiplexed(count: usize) -> (impl Stream<Item = Bytes> + Se
         }
     });
     let (callers, waiting) = mpsc::unbounded_channel();
-    let requests = stream::poll_fn(move |context| queue.poll_recv(context))
+    // tokio's budget would end each batch after 128 requests.
+    let calls = stream::poll_fn(move |context| match queue.try_recv() {
+        Ok(call) => Some(call).into(),
+        Err(_) => queue.poll_recv(context),
+    });
+    let requests = calls
         .filter_map(move |(request, caller)| future::ready(callers.send(caller).is_ok().then_some(request)));
     (requests, Waiting(waiting))
 }

@@ -49,7 +49,7 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, tuning: Tuning) -> Re
                 request(cluster, tasks).await
             }
             Workload::Crowd(Crowd::Messages { tasks }) => send_from_tasks(cluster, tasks).await,
-            Workload::Crowd(Crowd::Majority { tasks }) => request_majorities(cluster, tasks).await,
+            Workload::Crowd(Crowd::Majority { tasks, .. }) => request_majorities(cluster, tasks).await,
             Workload::Bulk { .. } | Workload::DistantBulk => request_under_bulk(cluster).await,
             Workload::DistantReply { size } => receive_parts(&cluster, size).await,
             Workload::SharedLane { .. }

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context, Result, ensure};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Endpoint, EndpointConfig, TokioRuntime};
+use rcgen::{CertificateParams, CertifiedKey, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{CipherSuite, ClientConfig, ConnectionCommon, RootCertStore, ServerConfig};
@@ -31,6 +32,14 @@ pub(super) fn select_provider(provider: Provider) -> Result<()> {
 }
 
 pub(super) const SERVER_NAME: &str = "replica";
+
+/// Creates a self-signed certificate for [`SERVER_NAME`]. It names its curve, P-256, because rcgen's default
+/// is the much slower P-384.
+pub(super) fn new_identity() -> Result<CertifiedKey<KeyPair>> {
+    let signing_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let cert = CertificateParams::new([SERVER_NAME.to_owned()])?.self_signed(&signing_key)?;
+    Ok(CertifiedKey { cert, signing_key })
+}
 
 /// The size of every buffer of [`Protocol::TunedTls`]. By default the codec buffers 8 KiB, and rustls buffers
 /// 64 KiB for writing and reads 4 KiB at a time.
@@ -60,7 +69,7 @@ impl Protocol {
 
     /// Returns a server's configuration with a new certificate, and that certificate.
     pub(super) fn server_config(self) -> Result<(ServerConfig, CertificateDer<'static>)> {
-        let identity = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
+        let identity = new_identity()?;
         let certificate = identity.cert.der().clone();
         let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
         let config = ServerConfig::builder_with_provider(self.provider().into())

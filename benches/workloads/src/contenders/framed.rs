@@ -83,7 +83,9 @@ impl Channel {
         let mut reader = FramedRead::new(connection.read, codec);
         let mut writer = FramedWrite::new(connection.write, MessageEncoder);
         if protocol == Protocol::TunedTls {
-            reader.read_buffer_mut().reserve(TUNED_BUFFER_SIZE);
+            // Small messages would otherwise reach new pages of this buffer long after the warm-up.
+            reader.read_buffer_mut().resize(TUNED_BUFFER_SIZE, 1);
+            reader.read_buffer_mut().clear();
             writer.set_backpressure_boundary(TUNED_BUFFER_SIZE);
         }
         Self { reader, writer }
@@ -128,9 +130,9 @@ pub(super) fn start(testbed: &Testbed, workload: Workload, protocol: Protocol) -
                 send_from_tasks(channel(server.connect(1).await?.remove(0)), tasks).await
             });
         }
-        Workload::Crowd(crowd @ Crowd::Majority { tasks }) => {
+        Workload::Crowd(Crowd::Majority { followers, tasks }) => {
             let start = |_| Server::start(testbed, protocol, move |connection| echo(channel(connection)));
-            let servers = (0..crowd.peers()).map(start).collect::<Result<Vec<_>>>()?;
+            let servers = (0..followers).map(start).collect::<Result<Vec<_>>>()?;
             testbed.spawn_async(End::Sender, async move {
                 let mut followers = Vec::new();
                 for server in &servers {

@@ -20,7 +20,7 @@ use tonic::transport::{self, Certificate, Channel, ClientTlsConfig, Endpoint, Id
 use tonic::{Request, Response, Status, Streaming};
 use tower_service::Service;
 
-use super::connections::{Protocol, SERVER_NAME};
+use super::connections::{Protocol, SERVER_NAME, new_identity};
 use crate::testbed::{End, Testbed};
 
 const ECHO: &str = "/workloads.Replica/Echo";
@@ -44,7 +44,7 @@ impl Server {
         // tonic takes its ciphers from the process's provider. An error means that an earlier server
         // installed it.
         let _ = Protocol::TunedTls.provider().install_default();
-        let keys = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
+        let keys = new_identity()?;
         let identity = Identity::from_pem(keys.cert.pem(), keys.signing_key.serialize_pem());
         let listener = testbed.bind(End::Receiver, net::TcpListener::bind)?;
         listener.set_nonblocking(true)?;

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::connections::{Protocol, SERVER_NAME};
+use super::connections::{Protocol, SERVER_NAME, new_identity};
 use super::replicas::{self, RECEIVER};
 use crate::job::{Tuning, Workload};
 use crate::meter::METER;
@@ -38,7 +38,7 @@ pub(super) fn start_mutual_tls(testbed: &Testbed, protocol: Protocol, tuning: Tu
     provider.kx_groups.retain(|group| group.name() == wanted);
     let provider = Arc::new(provider);
 
-    let identity = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
+    let identity = new_identity()?;
     let certificate = identity.cert.der();
     let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
     let mut roots = RootCertStore::empty();

@@ -2,7 +2,7 @@
 //! because a shard on a busy machine falls behind, and then reads more.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replink_frame::ReplicaId;
@@ -83,13 +83,17 @@ fn an_event_loop_never_sleeps_on_work_that_a_poll_has_left() {
 fn a_poll_exceeds_the_limit_by_at_most_one_write() {
     for link in ["", "sealed = \"off\"\n"] {
         for poll_bytes in [0, 256 * 1024] {
+            let began = Instant::now();
             let mut replicas = linked(poll_bytes, link);
             queue_stream(&replicas[0]);
             let mut written_before = replicas[0].handle().stats().sent().written_bytes;
             poll_until(&mut replicas, "the stream has arrived", |replicas| {
                 let [sender, receiver] = replicas else { unreachable!() };
                 let written = sender.handle().stats().sent().written_bytes;
-                assert!(written - written_before <= poll_bytes as u64 + MIB, "{written_before} to {written}");
+                // A busy link pings once a second (C-2). A ping and a pong each cause one more write.
+                let writes = if began.elapsed() < Duration::from_secs(1) { 1 } else { 3 };
+                let limit = poll_bytes as u64 + writes * MIB;
+                assert!(written - written_before <= limit, "{written_before} to {written}");
                 written_before = written;
                 receiver.frames().count() == FRAMES as usize || receiver.downs().count() > 0
             });

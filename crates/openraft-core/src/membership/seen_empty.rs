@@ -29,6 +29,10 @@ impl SeenEmpty {
         self.lock().insert(peer, incarnation);
     }
 
+    pub(super) fn contains(&self, peer: ReplicaId, incarnation: u64) -> bool {
+        self.lock().get(&peer) == Some(&incarnation)
+    }
+
     /// Returns whether a founding voter that was seen empty has entries now. If so, this changes `logs` to
     /// what each peer that was seen empty has shown then, unless it has restarted.
     ///

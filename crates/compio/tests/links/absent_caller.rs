@@ -177,6 +177,7 @@ fn a_frame_leaves_no_timer_while_the_caller_waits_for_the_next() {
 async fn can_answer_before_a_goodbye(is_layered: bool) -> bool {
     for _ in 0..ATTEMPTS {
         let (mut link, mut peer) = Peer::link(is_layered).await;
+        sleep(Duration::from_millis(1)).await; // A tick takes the reads over, and the first is due at once.
         peer.sender.queue(&prepare(0, 0), "").unwrap();
         peer.sender.goodbye(GoodbyeReason::SHUTDOWN).unwrap();
         link.receive().await.unwrap();

@@ -17,7 +17,18 @@ pub(super) type Incarnations = BTreeMap<ReplicaId, u64>;
 
 /// Returns the incarnations of the peers that have a link.
 pub(super) fn incarnations(cluster: &Cluster) -> Incarnations {
-    cluster.stats().links.iter().map(|link| (link.peer.replica, link.peer.incarnation)).collect()
+    let links: Vec<_> =
+        cluster.stats().links.iter().map(|link| (link.peer.replica, link.peer.incarnation)).collect();
+    unambiguous(&links)
+}
+
+/// Leaves out a peer whose links lead to two processes. After a restart, the old one's can outlast it on
+/// another lane.
+fn unambiguous(links: &[(ReplicaId, u64)]) -> Incarnations {
+    let mut incarnations: Incarnations = links.iter().copied().collect();
+    incarnations
+        .retain(|peer, last| links.iter().all(|(other, incarnation)| other != peer || incarnation == last));
+    incarnations
 }
 
 /// The peers that have had an empty log during one check. Clones share their state.
@@ -89,5 +100,11 @@ mod tests {
         assert!(is_founding(Role::Voter, 1));
         assert!(!is_founding(Role::Voter, 2));
         assert!(!is_founding(Role::Standby, 1));
+    }
+
+    #[test]
+    fn a_peer_with_links_to_two_processes_has_no_known_incarnation() {
+        let restarted = ReplicaId(2);
+        assert_eq!(unambiguous(&[(PEER, 1), (PEER, 1), (restarted, 3), (restarted, 2)]), [(PEER, 1)].into());
     }
 }

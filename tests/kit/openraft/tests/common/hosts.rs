@@ -59,6 +59,7 @@ pub(super) struct Node {
     /// The `Raft` on [`Host::roster_disk`].
     pub(super) roster_raft: Option<Raft>,
     pub(super) cluster: Cluster,
+    network: Network,
 }
 
 /// Why a node has not started.
@@ -142,8 +143,7 @@ impl Host {
                 shut_down(rafts.iter(), &cluster).await;
             }
             let may_found = checked? == Some(Discovery::NoCluster);
-            let settings = openraft::Config { max_payload_entries: 1, ..raft_config() };
-            let raft = disk.start(self.id, settings, &group).await;
+            let raft = disk.start(self.id, settings(), &group).await;
             if id == 0 {
                 group.drive_roster(&raft);
             }
@@ -153,7 +153,13 @@ impl Host {
             rafts.push(raft);
         }
         let raft = rafts.pop().unwrap();
-        Ok(Node { raft, roster_raft: rafts.pop(), cluster })
+        Ok(Node { raft, roster_raft: rafts.pop(), cluster, network })
+    }
+
+    /// Starts one more group on this host's running `node`, on an empty disk and without the check.
+    pub(super) async fn start_later_group(&self, node: &Node) -> (Raft, Disk) {
+        let (id, group, disk) = (self.id, node.network.group(2), Disk::default());
+        self.run(async move { (disk.start(id, settings(), &group).await, disk) }).await
     }
 
     /// Returns `None` if `disk` has a log, which needs no check.
@@ -214,6 +220,10 @@ impl Node {
     pub(super) fn history(&self) -> Option<u64> {
         self.cluster.stats().membership?.roster.history().map(HistoryId::get)
     }
+}
+
+fn settings() -> openraft::Config {
+    openraft::Config { max_payload_entries: 1, ..raft_config() }
 }
 
 async fn shut_down(rafts: impl Iterator<Item = &Raft>, cluster: &Cluster) {

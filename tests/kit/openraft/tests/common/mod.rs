@@ -10,6 +10,7 @@ mod followers;
 mod groups;
 mod hosts;
 mod joins;
+mod later_groups;
 pub(crate) mod logs;
 mod lost_disks;
 pub(crate) mod node;

@@ -12,8 +12,8 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-/// The default time limit of a child. Some children are whole builds.
-pub const CHILD_TIME_MAX: Duration = Duration::from_secs(600);
+/// The default time limit of a child. Some children are whole builds, which may wait for cargo's lock.
+pub const CHILD_TIME_MAX: Duration = Duration::from_hours(1);
 
 /// The methods of [`Command`] that start a process, each in a group of its own. They fail as the originals
 /// do.

@@ -1,8 +1,8 @@
 //! [`FirstTerm`]: lets the first leader of a group admit a voter that is older than every entry (E-5).
 //!
 //! A leader that has begun with an empty log, and has followed no other, knows that nothing was committed
-//! before its term. A process that had a link while that log was empty can therefore have lost no entry.
-//! Any other member may merely have lagged.
+//! before its term. A process that had a link while that log was empty has therefore lost no committed entry
+//! in a restart. Any other member may merely have lagged.
 
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -34,8 +34,9 @@ impl<Vote: Clone + Eq> FirstTerm<Vote> {
     /// Returns whether the `linked` process of `peer` is older than every entry, if this node leads under
     /// `own_vote`.
     pub(super) fn has_no_past(&self, peer: ReplicaId, linked: &Incarnations, own_vote: &Vote) -> bool {
-        self.leader.get() == Some(own_vote)
-            && linked.get(&peer).is_some_and(|now| self.older_peers().get(&peer) == Some(now))
+        // A link without a key or of version 1 has the incarnation 0, whichever process it leads to.
+        let is_older = |now: &u64| *now != 0 && self.older_peers().get(&peer) == Some(now);
+        self.leader.get() == Some(own_vote) && linked.get(&peer).is_some_and(is_older)
     }
 
     fn older_peers(&self) -> MutexGuard<'_, Incarnations> {

@@ -22,8 +22,7 @@ pub(super) fn incarnations(cluster: &Cluster) -> Incarnations {
     unambiguous(&links)
 }
 
-/// Leaves out a peer whose links lead to two processes. After a restart, the old one's can outlast it on
-/// another lane.
+/// Leaves out a peer whose links lead to two processes, as they can for a moment after its restart.
 fn unambiguous(links: &[(ReplicaId, u64)]) -> Incarnations {
     let mut incarnations: Incarnations = links.iter().copied().collect();
     incarnations

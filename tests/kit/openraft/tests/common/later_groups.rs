@@ -58,10 +58,11 @@ impl Site {
     }
 
     async fn assert_joiner_stays_out(&self) {
-        let (_raft, disk) = self.start_later_group(JOINER).await;
+        let (raft, disk) = self.start_later_group(JOINER).await;
         sleep(6 * SECOND).await;
         assert!(disk.log().entries.is_empty());
         assert!(logs::count("takes no part in group 2") > 0);
+        raft.shutdown().await.unwrap();
     }
 }
 
@@ -83,19 +84,34 @@ fn a_running_joiner_may_be_a_first_voter() {
 }
 
 #[test]
-fn a_first_voter_that_has_lost_its_disk_stays_out() {
-    for has_restarted in [false, true] {
+fn a_first_voter_that_loses_its_log_without_a_restart_stays_out() {
+    for is_deposed in [false, true] {
         with_site(3, Groups::One, async move |site| {
             site.join_twice().await;
+            site.promote(JOINER).await;
             let rafts = site.found_later_group(&[0, 1, 2], &[0, 1, 2, JOINER]).await;
-            site.assert_joiner_enters().await.shutdown().await.unwrap();
-            if has_restarted {
-                site.return_without_disk().await;
+            let raft = site.assert_joiner_enters().await;
+            sleep(SECOND).await; // The leader gets its acknowledgement.
+            raft.shutdown().await.unwrap();
+            if is_deposed {
+                depose_first(&rafts).await;
             }
-            depose_first(&rafts).await;
             site.assert_joiner_stays_out().await;
         });
     }
+}
+
+#[test]
+fn the_first_leader_admits_neither_a_standby_nor_a_later_process() {
+    with_site(3, Groups::One, async |site| {
+        site.join_twice().await;
+        let _rafts = site.found_later_group(&[0, 1, 2], &[0, 1, 2, JOINER]).await;
+        site.assert_joiner_stays_out().await;
+
+        site.return_without_disk().await;
+        site.promote(JOINER).await;
+        site.assert_joiner_stays_out().await;
+    });
 }
 
 #[test]
@@ -108,6 +124,7 @@ fn a_member_that_has_lagged_does_not_take_a_wiped_voter_for_a_new_one() {
         rafts[0].client_write(BARRIER.to_owned()).await.unwrap();
         rafts[1].shutdown().await.unwrap();
         site.return_without_disk().await;
+        site.promote(JOINER).await;
 
         // Host 0 is empty beside the joiner's new process, and then gets only the first write.
         site.hosts[0].is_halted.set(true);

@@ -138,7 +138,7 @@ pub extern "C" fn replink_status_name(status: i32) -> *const c_char {
     name.copied().unwrap_or(c"unknown").as_ptr()
 }
 
-/// Returns the version of this library, such as `0.4.0`. The string is static.
+/// Returns the version of this library, such as `0.5.0`. The string is static.
 #[unsafe(no_mangle)]
 pub extern "C" fn replink_version() -> *const c_char {
     const VERSION: &CStr =

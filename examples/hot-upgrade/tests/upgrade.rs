@@ -16,6 +16,7 @@ use replink_tests::children::{Guard, Guarded};
 use replink_tests::free_addresses::free_addresses;
 use replink_tests::nodes::prepare;
 use replink_tests::packages::root;
+use replink_tests::skip::skipped;
 use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_transport::config::Config;
 use replink_transport::frame::{Command, ReplicaId};
@@ -80,6 +81,36 @@ fn a_replica_that_was_killed_starts_again() {
         for _ in 0..2 {
             Replica::start(folder.path(), false).wait_until_running(); // dropping it kills it
         }
+    });
+}
+
+/// The containers of a pod share a user and a network, but not their process IDs. The kernel then reports the
+/// ID of the process at the other end of the Unix socket as 0.
+#[test]
+fn a_successor_in_another_pid_namespace_takes_over() {
+    let container = |folder: &Path| {
+        let mut unshare = Process::new("unshare");
+        unshare.args(["--map-root-user", "--pid", "--fork", "--kill-child"]).current_dir(folder);
+        unshare.stdout(Stdio::piped());
+        unshare
+    };
+    let folder = tempfile::tempdir().unwrap();
+    if !container(folder.path()).arg("true").output_guarded().is_ok_and(|output| output.status.success()) {
+        return skipped("cannot create a PID namespace (needs unshare)");
+    }
+    with_watchdog(move || {
+        configure(folder.path(), free_addresses(1)[0]);
+        let start = |arguments: &[&str]| {
+            let mut command = container(folder.path());
+            command.args([env!("CARGO_BIN_EXE_hot-upgrade"), "cluster.toml", "1", "upgrade.sock"]);
+            let mut replica = Replica(command.args(arguments).spawn_guarded().unwrap());
+            replica.wait_until_running();
+            replica
+        };
+        let mut predecessor = start(&[]);
+        let mut successor = start(&["take-over"]);
+        assert!(predecessor.0.wait().unwrap().success());
+        assert!(successor.is_running());
     });
 }
 

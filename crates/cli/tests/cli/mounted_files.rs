@@ -1,7 +1,7 @@
-//! Tests that the mount of a single file, as in a container, is named as the cause when a change has no
-//! effect.
+//! Tests that a mount, as in a container, is named as the cause when a change on the host has no effect.
 
-use std::fs;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -14,10 +14,11 @@ use crate::support::cluster::Cluster;
 use crate::support::process::{Running, finish, replink};
 
 const CAUSE: &str = "mounted as a single file";
+const REFUSAL: &str = "is on a mount whose source has been moved, replaced or deleted";
 
-/// A file of a cluster that is a mount point until this is dropped.
+/// A file or a directory of a cluster that is a mount point until this is dropped.
 struct Mount {
-    /// The file as the container's host sees it.
+    /// The file or the directory as the container's host sees it.
     source: PathBuf,
     target: PathBuf,
 }
@@ -27,6 +28,23 @@ impl Mount {
         let source = cluster.path(&format!("host-{name}"));
         let target = cluster.path(name);
         fs::copy(&target, &source).unwrap();
+        Self::bind(source, target)
+    }
+
+    /// Makes the cluster read its key from `keys`, which is `project/keys` on the host.
+    fn key_directory(cluster: &Cluster) -> Self {
+        let source = cluster.path("project/keys");
+        let target = cluster.path("keys");
+        for directory in [&source, &target] {
+            DirBuilder::new().recursive(true).mode(0o700).create(directory).unwrap();
+        }
+        fs::rename(cluster.path("cluster.key"), source.join("cluster.key")).unwrap();
+        let toml = cluster.toml("orders", "shared_secret_file = 'keys/cluster.key'", "");
+        fs::write(cluster.config(), toml).unwrap();
+        Self::bind(source, target)
+    }
+
+    fn bind(source: PathBuf, target: PathBuf) -> Self {
         let status = Command::new("mount").arg("--bind").arg(&source).arg(&target).status_guarded();
         assert!(status.unwrap().success());
         Self { source, target }
@@ -34,9 +52,7 @@ impl Mount {
 
     /// Renames a new file over the source, as `sed -i` and most editors do.
     fn replace_source(&self) {
-        let next = self.source.with_extension("next");
-        fs::copy(&self.source, &next).unwrap();
-        fs::rename(&next, &self.source).unwrap();
+        replace(&self.source);
     }
 
     /// Keeps the source as a backup, and writes a new file in its place.
@@ -51,6 +67,13 @@ impl Drop for Mount {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg(&self.target).status_guarded();
     }
+}
+
+/// Gives the file at `path` a new inode.
+fn replace(path: &Path) {
+    let next = path.with_extension("next");
+    fs::copy(path, &next).unwrap();
+    fs::rename(&next, path).unwrap();
 }
 
 #[derive(Clone, Copy)]
@@ -87,7 +110,7 @@ fn a_reload_is_refused_for_a_mounted_file_that_was_replaced() {
         let mount = Mount::new(&cluster, "cluster.toml");
         assert!(!log_of_reload(&cluster, Reload::Applied, || edit_in_place(&cluster)).contains(CAUSE));
         let log = log_of_reload(&cluster, Reload::Refused, || mount.replace_source());
-        assert!(log.contains(&format!("cluster.toml is {CAUSE}")), "{log}");
+        assert!(log.contains(&format!("cluster.toml {REFUSAL}")), "{log}");
     });
 }
 
@@ -101,7 +124,7 @@ fn a_reload_that_changes_other_settings_is_refused_for_a_replaced_key_file() {
             mount.replace_source();
             edit_in_place(&cluster);
         });
-        assert!(log.contains(&format!("cluster.key is {CAUSE}")), "{log}");
+        assert!(log.contains(&format!("cluster.key {REFUSAL}")), "{log}");
     });
 }
 
@@ -112,7 +135,33 @@ fn a_reload_is_refused_although_the_replaced_file_was_kept() {
             let cluster = Cluster::new("", "");
             let mount = Mount::new(&cluster, name);
             let log = log_of_reload(&cluster, Reload::Refused, || mount.move_source_aside());
-            assert!(log.contains(&format!("{name} is {CAUSE} and has been moved or replaced")), "{log}");
+            assert!(log.contains(&format!("{name} {REFUSAL}")), "{log}");
+        }
+    });
+}
+
+#[test]
+fn a_reload_takes_a_file_that_was_replaced_in_a_mounted_directory() {
+    in_own_network(|| {
+        let cluster = Cluster::new("", "");
+        let mount = Mount::key_directory(&cluster);
+        let log = log_of_reload(&cluster, Reload::Applied, || replace(&mount.source.join("cluster.key")));
+        assert!(!log.contains("mount"), "{log}");
+    });
+}
+
+#[test]
+fn a_reload_is_refused_if_a_mounted_directory_or_one_above_it_was_moved() {
+    in_own_network(|| {
+        for moved in ["project/keys", "project"] {
+            let cluster = Cluster::new("", "");
+            let mount = Mount::key_directory(&cluster);
+            let log = log_of_reload(&cluster, Reload::Refused, || {
+                // The replica has not seen this inode before the move.
+                replace(&mount.source.join("cluster.key"));
+                fs::rename(cluster.path(moved), cluster.path("old")).unwrap();
+            });
+            assert!(log.contains(&format!("cluster.key {REFUSAL}")), "{log}");
         }
     });
 }

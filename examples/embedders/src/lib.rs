@@ -40,7 +40,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Parses this process's arguments and loads the configuration.
+    /// Parses this process's arguments, disables core dumps, and loads the configuration.
     ///
     /// # Errors
     ///
@@ -49,6 +49,7 @@ impl Arguments {
         let mut arguments = std::env::args().skip(1);
         let path = arguments.next().ok_or(USAGE)?;
         let id = arguments.next().ok_or(USAGE)?;
+        replink_ops::disable_core_dumps()?; // They would contain the key.
         let config = Config::load(path)?;
         let replica = ReplicaId(id.parse()?);
         let peers = config.nodes.iter().map(|node| node.id).filter(|&id| id != replica).collect();

@@ -4,13 +4,14 @@
 
 use std::{collections::HashMap, env, error::Error, time::Duration};
 
-use replink_ops::{MetricsServer, Monitor, Observer, Reloader};
+use replink_ops::{MetricsServer, Monitor, Observer, Reloader, disable_core_dumps};
 use replink_tokio::{Bytes, Cluster, ClusterOptions, Config, Incoming, Received, ReplicaId};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     tracing_subscriber::fmt().log_internal_errors(false).init();
+    disable_core_dumps()?; // They would contain the key.
     let id = ReplicaId(env::args().nth(1).ok_or("pass a replica id")?.parse()?);
     let metrics_address = env::args().nth(2).ok_or("pass an address for the metrics")?;
     let metrics = MetricsServer::bind(metrics_address.as_str())?;

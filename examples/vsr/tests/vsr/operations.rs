@@ -6,6 +6,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
@@ -38,6 +39,8 @@ struct Replica {
     process: Guarded,
     output: PathBuf,
     metrics: SocketAddr,
+    /// A stand-in for the service manager.
+    systemd: UnixDatagram,
 }
 
 impl Replica {
@@ -48,7 +51,10 @@ impl Replica {
         command.args(["replica", "cluster.toml", &id.to_string(), "new", "--metrics", &metrics.to_string()]);
         command.current_dir(directory).env_remove(SECRET_VARIABLE).stdout(File::create(&output).unwrap());
         command.stderr(File::create(output.with_extension("log")).unwrap());
-        Self { process: command.spawn_guarded().unwrap(), output, metrics }
+        let socket = output.with_extension("notify");
+        let systemd = UnixDatagram::bind(&socket).unwrap();
+        command.env("NOTIFY_SOCKET", socket);
+        Self { process: command.spawn_guarded().unwrap(), output, metrics, systemd }
     }
 
     fn printed(&self) -> String {
@@ -71,6 +77,16 @@ impl Replica {
         stream.read_to_string(&mut page).ok()?;
         let series = page.lines().filter(|line| line.starts_with(prefix));
         Some(series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum())
+    }
+
+    fn wait_for_notification(&self, start: &str) {
+        let mut buffer = [0; 4096];
+        loop {
+            let len = self.systemd.recv(&mut buffer).unwrap();
+            if buffer[..len].starts_with(start.as_bytes()) {
+                return;
+            }
+        }
     }
 
     fn stop(&mut self, signal: Signal) {
@@ -158,14 +174,17 @@ fn a_rotation_loses_no_link_and_no_operation() {
 }
 
 #[test]
-fn sighup_does_not_end_a_replica() {
+fn systemd_learns_of_the_start_a_reload_and_the_stop() {
     with_watchdog(|| {
         let directory = tempfile::tempdir().unwrap();
         write_key(&directory.path().join("old.key"), SECRET);
         write_config(directory.path());
         let mut replica = Replica::start(directory.path(), 0);
-        wait_until("the replica runs", || replica.sum("replink_dial_failures_total{") > Some(0));
+        replica.wait_for_notification("READY=1");
         kill_process(Pid::from_child(&replica.process), Signal::HUP).unwrap();
+        replica.wait_for_notification("RELOADING=1");
+        replica.wait_for_notification("READY=1");
         replica.stop(Signal::TERM);
+        replica.wait_for_notification("STOPPING=1");
     });
 }

@@ -123,13 +123,8 @@ impl Backlog {
     /// Passes acknowledgements to `send` in order until it returns `false`. Returns whether the backlog is
     /// empty.
     fn send_all(&mut self, send: impl Fn(&GenericHeader) -> bool) -> bool {
-        while let Some(ok) = self.acknowledgements.front() {
-            if !send(ok) {
-                return false;
-            }
-            self.acknowledgements.pop_front();
-        }
-        true
+        while self.acknowledgements.pop_front_if(|ok| send(ok)).is_some() {}
+        self.acknowledgements.is_empty()
     }
 }
 

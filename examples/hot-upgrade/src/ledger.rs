@@ -38,9 +38,7 @@ impl Ledger {
     /// Passes a peer's pending acknowledgements to `send` in order, until it returns `false`.
     pub(crate) fn flush(&mut self, peer: ReplicaId, mut send: impl FnMut(&GenericHeader) -> bool) {
         let Some(pending) = self.pending.get_mut(&peer) else { return };
-        while pending.front().is_some_and(&mut send) {
-            pending.pop_front();
-        }
+        while pending.pop_front_if(|answer| send(answer)).is_some() {}
     }
 
     pub(crate) fn write_to(&self, stream: &mut impl Write) -> io::Result<()> {

@@ -37,9 +37,7 @@ impl Reports {
     /// Counts a log line that a remote party can trigger.
     pub(super) fn line(&mut self, process: ProcessId, now: u64) -> Result<(), Broken> {
         let lines = self.lines.entry(process).or_default();
-        while lines.front().is_some_and(|&at| at + MINUTE <= now) {
-            lines.pop_front();
-        }
+        while lines.pop_front_if(|at| *at + MINUTE <= now).is_some() {}
         lines.push_back(now);
         if lines.len() > LINES_MAX {
             return Err(broken!(Limits, "{process:?} logged {} lines within a minute", lines.len()));

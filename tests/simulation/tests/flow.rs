@@ -560,7 +560,7 @@ fn inbox_text(layer: &mut Layer) -> String {
         Delivery::Up(_) => "+".to_owned(),
         Delivery::Down(_) => "-".to_owned(),
         Delivery::Message(_, payload) | Delivery::Request(_, _, payload) => {
-            String::from_utf8_lossy(&payload).into_owned()
+            String::from_utf8_lossy_owned(payload.into())
         }
     };
     std::iter::from_fn(|| layer.take_delivery()).map(text).collect()

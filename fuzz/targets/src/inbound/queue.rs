@@ -189,9 +189,7 @@ impl Queue {
 
     fn wrote(&mut self, len: usize) {
         self.written += len;
-        while self.ends.front().is_some_and(|&end| end <= self.written) {
-            self.ends.pop_front();
-        }
+        while self.ends.pop_front_if(|end| *end <= self.written).is_some() {}
         self.check();
     }
 

@@ -257,8 +257,8 @@ impl Pair {
             return Some(end.stalled_until);
         }
         let is_reading = !self.layers[usize::from(replica)].phase().is_paused();
-        let has_arrived = is_reading && end.arriving.front().is_some_and(|&(arrival, ..)| arrival <= now);
-        let frame = has_arrived.then(|| end.arriving.pop_front()).flatten();
+        let frame = end.arriving.pop_front_if(|(arrival, ..)| is_reading && *arrival <= now);
+        let has_arrived = frame.is_some();
         drop(path);
         let layer = &mut self.layers[usize::from(replica)];
         if let Some((_, lane, mut header, body)) = frame {

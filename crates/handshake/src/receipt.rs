@@ -15,7 +15,7 @@ const COUNT_MAX: u64 = DISCARDS - 1;
 /// What a goodbye that is no answer says about the frames of its receiver ([C-7](crate::protocol#c-7)). The
 /// default says nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "only replink's own crates see it")]
+#[expect(clippy::exhaustive_structs, reason = "the protocol fixes its fields")]
 pub struct Receipt {
     /// How many of this link's frames the sender's application has taken. A count also confirms all frames
     /// of the links that this one has renewed.

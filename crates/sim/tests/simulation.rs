@@ -8,8 +8,8 @@ use std::time::Duration;
 use replink_requests::{Class, ErrorKind, Messenger, Received};
 use replink_transport::config::{Address, NodeConfig};
 use replink_transport::driver::Driver;
-use replink_transport::mesh::{Loss, Role};
-use replink_transport::{Bytes, Command, DownReason, Event, GenericHeader, NodeOptions, ReplicaId, Shard};
+use replink_transport::mesh::{DownReason, Loss, Role};
+use replink_transport::{Bytes, Command, Event, GenericHeader, NodeOptions, ReplicaId, Shard};
 
 use replink_sim::{Application, Context, Simulation, TimedOut, address, test_config};
 

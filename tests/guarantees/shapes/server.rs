@@ -5,7 +5,9 @@ use std::thread;
 use std::time::Duration;
 
 use replink_transport::driver::Driver;
-use replink_transport::{DownReason, Event, Events, Handle};
+use replink_transport::mesh::DownReason;
+use replink_transport::node::Events;
+use replink_transport::{Event, Handle};
 
 /// How a server spends its time.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -42,7 +42,7 @@ fn file(auth: &str, link: &str) -> String {
     )
 }
 
-fn parse(text: &str) -> Result<Config, replink_transport::ConfigErrors> {
+fn parse(text: &str) -> Result<Config, replink_transport::config::ConfigErrors> {
     Config::parse(text, Path::new("server.toml"), &SystemSources)
 }
 
@@ -143,7 +143,7 @@ fn variables_alone_can_set_lists_the_roster_and_numeric_names() {
 fn settings_get_the_errors_of_a_file() {
     let auth = "min_version = 3\nalow = []\naccept_secrets = ['short', 7]\nhandshake_timeout = 1.5";
     let text = file(auth, "lanes = -1\nsealed = true\nreconnect_min = '3s'\nreconnect_max = '2s'");
-    let sorted = |errors: &replink_transport::ConfigErrors| {
+    let sorted = |errors: &replink_transport::config::ConfigErrors| {
         let parts = errors.iter().map(|error| [&error.key, &error.problem, &error.cure].map(String::clone));
         parts.collect::<std::collections::BTreeSet<_>>()
     };

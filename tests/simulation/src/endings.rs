@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use replink_transport::LinkId;
+use replink_transport::mesh::LinkId;
 
 use crate::rules::{Broken, broken};
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use replink_handshake::Secret;
 use replink_sim::{Application, Context, Simulation, address};
-use replink_transport::{Bytes, Command, Config, DownReason, Event, GenericHeader, ReplicaId};
+use replink_transport::mesh::DownReason;
+use replink_transport::{Bytes, Command, Config, Event, GenericHeader, ReplicaId};
 
 const DIALER: ReplicaId = ReplicaId(0);
 const ACCEPTOR: ReplicaId = ReplicaId(1);

@@ -10,7 +10,7 @@ pub(super) enum DemoError {
     #[error("{what}: {source}")]
     Io { what: String, source: io::Error },
     #[error("can't get random bytes from the operating system: {0}")]
-    Entropy(#[from] replink_transport::EntropyError),
+    Entropy(#[from] replink_transport::exchange::EntropyError),
     #[error("with --driver io_uring: {0}")]
     NoIoUring(io::Error),
     #[error("replica {replica} ended unexpectedly ({status}), the replication is incomplete")]

@@ -3,8 +3,9 @@
 use std::thread;
 
 use replink_tests::drivers;
+use replink_transport::ReplicaId;
+use replink_transport::mesh::DownReason;
 use replink_transport::node::{Event, Handle, Node, Shard, Warning};
-use replink_transport::{DownReason, ReplicaId};
 
 use super::application::{Application, TRICKLE_INTERVAL};
 use crate::support::threads::{Stop, Workers};

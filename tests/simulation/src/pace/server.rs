@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use replink_sim::Handle;
 use replink_sim::internals::network::Network;
-use replink_transport::mesh::LinkId;
+use replink_transport::mesh::{DownReason, LinkId};
 use replink_transport::node::Warning;
-use replink_transport::{Bytes, Command, DownReason, Event, GenericHeader, ReplicaId};
+use replink_transport::{Bytes, Command, Event, GenericHeader, ReplicaId};
 
 use super::delays::Delays;
 use super::embedder::{Embedder, Pace};

@@ -12,7 +12,8 @@ pub enum SendFailure {
     /// The frame is invalid, the queue is full, or the link is closing. The error returns the frame.
     #[error(transparent)]
     Refused(#[from] SendError),
-    /// The connection failed or a graceful close timed out, and the queued frames are lost.
+    /// The connection failed, or a graceful close got no answer, which is [`io::ErrorKind::TimedOut`]. Frames
+    /// may have been lost.
     #[error("connection failed while sending: {0}")]
     Failed(io::ErrorKind),
 }

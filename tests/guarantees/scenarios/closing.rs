@@ -231,21 +231,25 @@ pub(crate) async fn a_close_ends_a_waiting_send_although_the_peer_does_not_read(
 }
 
 pub(crate) async fn a_peer_that_leaves_and_does_not_read_ends_the_link_and_a_waiting_send(stage: &Stage) {
-    end_after_a_peer_leaves_without_reading(stage).await;
-}
-
-pub(crate) async fn an_answer_that_leaves_frames_unsent_is_no_clean_end(stage: &Stage) {
-    assert_eq!(end_after_a_peer_leaves_without_reading(stage).await, End::TimedOut);
-}
-
-async fn end_after_a_peer_leaves_without_reading(stage: &Stage) -> End {
     let (link, peer) = stage.link(&stage.heartbeats(50, 400).and_link(TIGHT), Habits::STALLED).await;
     let inbox = Inbox::start(stage, link.receiver);
     let stream = Stream::stalled(stage, &link.sender, 0).await;
     inbox.assert_open();
     peer.act(Act::Leave(SHUTDOWN));
     stream.refused().await;
-    inbox.end(stage).await
+    inbox.end(stage).await;
+}
+
+pub(crate) async fn an_answer_that_leaves_frames_unsent_is_no_clean_end(stage: &Stage) {
+    // The sockets hold far less, so the link has unsent bytes from the moment that it accepts this frame.
+    let large = frame(0, 2 << 20);
+    let (link, peer) = stage.link(&stage.heartbeats(50, 400).and_link(TIGHT), Habits::STALLED).await;
+    let inbox = Inbox::start(stage, link.receiver);
+    let accepted = link.sender.try_send(large);
+    inbox.assert_open();
+    assert_eq!(accepted, Ok(()));
+    peer.act(Act::Leave(SHUTDOWN));
+    assert_eq!(inbox.end(stage).await, End::TimedOut);
 }
 
 pub(crate) async fn frames_that_arrived_in_time_outlast_the_deadline_of_a_close(stage: &Stage) {

@@ -5,6 +5,7 @@
 //! answers, prints their count and exits.
 
 pub mod monoio_shard;
+pub mod poll_link;
 pub mod protocol;
 pub mod tick;
 

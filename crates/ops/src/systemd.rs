@@ -82,7 +82,12 @@ impl Systemd {
 
     /// Makes `pid` the unit's main process. A predecessor that knows its successor's ID can call this before
     /// it exits, and need not wait for [`Self::take_over`]. Waits up to 10 seconds for a busy manager.
+    ///
+    /// Does nothing for the ID 0, which a socket reports for a process in another PID namespace.
     pub fn set_main_process(&self, pid: u32) {
+        if pid == 0 {
+            return;
+        }
         self.notify(&format!("MAINPID={pid}"));
         self.flush(MAIN_PROCESS_TIMEOUT);
     }
@@ -253,6 +258,18 @@ mod tests {
             }
         }
         assert_eq!(messages[0], format!("MAINPID={}", process::id()));
+    }
+
+    #[test]
+    fn a_process_in_another_pid_namespace_is_not_named() {
+        let (systemd, manager) = UnixDatagram::pair().unwrap();
+        let systemd = Systemd(Some(NotifySocket::new(systemd)));
+        systemd.set_main_process(0);
+        systemd.set_main_process(7);
+        manager.set_nonblocking(true).unwrap();
+        let mut message = [0; 256];
+        let length = manager.recv(&mut message).unwrap();
+        assert_eq!(&message[..length], b"MAINPID=7");
     }
 
     /// The test thread runs the shard, so the shard stalls whenever the test stops polling.

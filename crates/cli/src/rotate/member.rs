@@ -74,8 +74,9 @@ impl Member {
             Trigger::Unknown => format!("{ELSEWHERE}. Then reload it in its own way, or restart it."),
         };
         format!(
-            "{remedy} If its configuration is mounted as a single file, it cannot see the edit: restart its \
-             container, and mount the directory instead. If its server merges layers of settings, name the \
+            "{remedy} If its configuration is mounted as a single file, or the mounted directory was replaced, it \
+             cannot see the edit: restart its container, mount the directory, and replace only the files in it. \
+             If its server merges layers of settings, name the \
              key files only in the file that it reloads, because another layer can override the edit."
         )
     }

@@ -167,6 +167,22 @@ fn a_reload_is_refused_if_a_mounted_directory_or_one_above_it_was_moved() {
 }
 
 #[test]
+fn a_replica_that_watches_its_files_reports_a_moved_directory() {
+    in_own_network(|| {
+        let cluster = Cluster::new("", "");
+        let mount = Mount::key_directory(&cluster);
+        let mut serve = Running::serve(&cluster.config(), 0, &["--watch"]);
+        serve.signal("HUP");
+        serve.event("reloaded"); // The watcher has seen the files by now.
+        fs::rename(&mount.source, cluster.path("old")).unwrap();
+        serve.event_where("warning", |warning| warning["kind"] == "not_reloaded");
+        serve.signal("TERM");
+        let log = serve.finish().stderr;
+        assert!(log.contains(&format!("cluster.key {REFUSAL}")), "{log}");
+    });
+}
+
+#[test]
 fn a_reload_takes_a_file_that_was_mounted_again() {
     in_own_network(|| {
         let cluster = Cluster::new("", "");

@@ -9,11 +9,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use replink_transport::internals::mount_location;
+
 /// How far the times of files may lag behind the system clock. The kernel advances them once per timer tick.
 const FILE_CLOCK_LAG: Duration = Duration::from_millis(20);
 
-/// The metadata that changes when a file is written, replaced or given another mode.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The metadata that changes when a file is written, replaced or given another mode, or when the host moves
+/// its mount.
+#[derive(Clone, PartialEq, Eq, Debug)]
 struct Stamp {
     device: u64,
     inode: u64,
@@ -21,6 +24,8 @@ struct Stamp {
     /// The status change time, as the time since the Unix epoch. Unlike the modification time, `cp -p` does
     /// not preserve it.
     changed: Duration,
+    /// A reload after a move is refused, which tells the operator that the replica still has the old files.
+    mount: Option<Vec<u8>>,
 }
 
 impl Stamp {
@@ -28,7 +33,13 @@ impl Stamp {
     fn of(path: &Path) -> Option<Self> {
         let metadata = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
         let changed = ctime(&metadata);
-        Some(Self { device: metadata.dev(), inode: metadata.ino(), len: metadata.len(), changed })
+        Some(Self {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            len: metadata.len(),
+            changed,
+            mount: mount_location(path),
+        })
     }
 }
 
@@ -86,12 +97,12 @@ impl Watcher {
         let current = stamps(paths);
         let loaded_at = self.loaded_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut has_changed = false;
-        for (path, &stamp) in &current {
+        for (path, stamp) in &current {
             // A file that the last load named for the first time has no record. Compare its ctime with
             // `loaded_at`.
             let changed = |stamp: &Stamp| stamp.changed.max(relinked(path).unwrap_or_default());
-            let as_loaded = || stamp.filter(|stamp| changed(stamp) + FILE_CLOCK_LAG < loaded_at);
-            has_changed |= *self.loaded.entry(path.clone()).or_insert_with(as_loaded) != stamp;
+            let as_loaded = || stamp.clone().filter(|stamp| changed(stamp) + FILE_CLOCK_LAG < loaded_at);
+            has_changed |= *self.loaded.entry(path.clone()).or_insert_with(as_loaded) != *stamp;
         }
         let is_settled = current == self.previous;
         self.previous = current;

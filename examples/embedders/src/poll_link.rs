@@ -4,8 +4,9 @@
 //! timer where this code calls `wait`.
 //!
 //! The link has no task. It pings, answers pings and writes its backlog only during [`Link::receive`], so
-//! keep calling that. Dialing again, the limits on pending connections, and reloads are the server's job: see
-//! "On other runtimes" in the manual's page on links of your own.
+//! keep calling that. It relies on heartbeats to notice a peer that has vanished. Dialing again, the limits
+//! on pending connections, and reloads are the server's job: see "On other runtimes" in the manual's page on
+//! links of your own.
 
 use std::error::Error;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read, Write};
@@ -149,9 +150,10 @@ impl Link {
     ///
     /// # Errors
     ///
-    /// Fails if the frame is invalid, the link is closing, or the queue is full. A full queue empties during
-    /// [`Link::receive`].
+    /// Fails if the frame is invalid, the link is closing, or the queue is full. For a full queue, call
+    /// [`Link::receive`], and then try again.
     pub fn send(&mut self, header: &GenericHeader, body: &Bytes) -> Result<(), SendCause> {
+        self.write(); // This may make room.
         if let Some(cause) = self.rules.refusal() {
             return Err(cause);
         }
@@ -160,13 +162,15 @@ impl Link {
         Ok(())
     }
 
-    /// Runs the link until a frame arrives. Returns `None` at the `deadline`.
+    /// Runs the link until a frame arrives. Returns `None` at the `deadline`, or once the frames that were
+    /// queued have been written.
     ///
     /// # Errors
     ///
     /// Returns how the link has ended.
     pub fn receive(&mut self, deadline: Instant) -> Result<Option<OwnedFrame>, LinkEnd> {
         self.rules.handle_timer(Instant::now());
+        let has_backlog = !self.outbound.is_empty();
         let mut has_read = false;
         loop {
             // The write comes first, because it may finish a close, and `input` then has the end.
@@ -182,7 +186,7 @@ impl Link {
             if has_read {
                 let now = Instant::now();
                 let due = self.rules.handle_idle(&mut self.inbound, now).unwrap_or(deadline);
-                if deadline <= now {
+                if deadline <= now || has_backlog && self.outbound.is_empty() {
                     self.write();
                     return Ok(None);
                 }

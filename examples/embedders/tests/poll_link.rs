@@ -14,7 +14,7 @@ use replink_tests::watchdog::{test_deadline, with_watchdog};
 use replink_tokio::{FramedLink, LinkEnd, StreamEndpoint};
 use replink_transport::frame::GoodbyeReason;
 use replink_transport::mesh::Loss;
-use replink_transport::{Bytes, DownReason, NodeOptions, ReplicaId};
+use replink_transport::{Bytes, DownReason, NodeOptions, OwnedFrame, ReplicaId};
 
 /// No pause of a busy machine reaches this timeout.
 const PATIENT: &str = "heartbeat_interval = '10ms'\nheartbeat_timeout = '1h'";
@@ -55,6 +55,32 @@ fn with_framed_link<T: Send + 'static>(
     (initiate(near, &endpoint_with(0, AUTH, PATIENT), ReplicaId(ACCEPTOR), test_deadline()).unwrap(), peer)
 }
 
+fn next_frame(link: &mut Link) -> Result<OwnedFrame, LinkEnd> {
+    loop {
+        if let Some(frame) = link.receive(test_deadline())? {
+            return Ok(frame);
+        }
+    }
+}
+
+#[test]
+fn a_receive_returns_once_the_backlog_is_written() {
+    const LEN: usize = 32 << 20; // The sockets hold far less.
+    with_watchdog(|| {
+        let (reads, may_read) = tokio::sync::oneshot::channel();
+        let (mut link, peer) = with_framed_link(async |mut link| {
+            may_read.await.unwrap();
+            link.next().await.unwrap().unwrap();
+            link.next().await.unwrap().unwrap_err()
+        });
+        link.send(&prepare(0, LEN), &Bytes::from(vec![7; LEN])).unwrap();
+        reads.send(()).unwrap();
+        assert_matches!(link.receive(Instant::now() + Duration::from_hours(1)), Ok(None));
+        link.close().unwrap();
+        assert!(peer.join().unwrap().is_graceful());
+    });
+}
+
 #[test]
 fn a_node_gets_every_frame_of_a_close_and_a_pong_for_its_pings() {
     with_watchdog(|| {
@@ -90,7 +116,7 @@ fn a_node_learns_whether_a_close_has_discarded_its_frame() {
             let (mut link, mut node) = with_node(1);
             node[0].handle().send(ReplicaId(0), &prepare(1, 0), Bytes::new()).unwrap();
             if is_taken {
-                assert_matches!(poll_while(&mut node, || link.receive(test_deadline())), Ok(Some(_)));
+                poll_while(&mut node, || next_frame(&mut link)).unwrap();
             }
             node[0].handle().shutdown();
             poll_until(&mut node, "the node has said goodbye", |node| {
@@ -118,9 +144,9 @@ fn a_framed_link_delivers_its_frames_and_gets_an_answer_to_its_goodbye() {
             link.close().await
         });
         for len in BODY_LENS {
-            assert_eq!(link.receive(test_deadline()).unwrap().unwrap().body, vec![7; len]);
+            assert_eq!(next_frame(&mut link).unwrap().body, vec![7; len]);
         }
-        assert_matches!(link.receive(test_deadline()), Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN)));
+        assert_matches!(next_frame(&mut link), Err(LinkEnd::Left(GoodbyeReason::SHUTDOWN)));
         assert_matches!(link.send(&prepare(0, 0), &Bytes::new()), Err(cause) if cause.is_gone());
         link.close().unwrap();
         peer.join().unwrap().unwrap();

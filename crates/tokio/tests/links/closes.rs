@@ -139,3 +139,21 @@ fn a_closing_sink_that_holds_its_limit_stops_reading_and_keeps_writing() {
         assert_matches!(closed, Err(SendFailure::Failed(ErrorKind::TimedOut)));
     });
 }
+
+#[test]
+fn a_closing_sink_at_its_limit_waits_for_a_receiver_that_makes_progress() {
+    const SMALL_FRAMES: usize = 20;
+    run_paused(async || {
+        let settings = format!("{SILENT}max_frame_size = '128KiB'\nsend_queue_bytes = '128KiB'");
+        let [ours, mut theirs] = linked(1 << 20, &settings, SILENT).await;
+        // The last two frames alone exceed the limit.
+        for len in [0; SMALL_FRAMES].into_iter().chain([100_000; 2]) {
+            SinkExt::send(&mut theirs, frame(0, len)).await.unwrap();
+        }
+        let (mut sink, stream) = ours.split();
+        let slowly = stream.then(|_| tokio::time::sleep(Duration::from_secs(1))).count();
+        let (closed, received, _) = tokio::join!(sink.close(), slowly, theirs.next());
+        closed.unwrap();
+        assert_eq!(received, SMALL_FRAMES + 3);
+    });
+}

@@ -118,8 +118,8 @@ fn shortened(notification: &str) -> String {
     if notification.len() <= NOTIFICATION_LEN_MAX {
         return notification.to_owned();
     }
-    let start = (0..=NOTIFICATION_LEN_MAX - ELLIPSIS.len()).rev().find_map(|end| notification.get(..end));
-    format!("{}{ELLIPSIS}", start.unwrap_or_default())
+    let end = notification.floor_char_boundary(NOTIFICATION_LEN_MAX - ELLIPSIS.len());
+    format!("{}{ELLIPSIS}", &notification[..end])
 }
 
 fn log_failure(notification: &str, result: Result<usize, Errno>) {

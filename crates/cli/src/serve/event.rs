@@ -130,7 +130,11 @@ impl Line<'_> {
                 json!({"peer": peer.0, "command": command.0, "size": size})
             }
             Self::Warning { kind, message } => json!({"kind": kind, "message": message}),
-            Self::Reloaded(reloaded) => json!({"changed": reloaded.changed}),
+            Self::Reloaded(reloaded) => json!({
+                "changed": reloaded.changed,
+                "offered_keys": Vec::from_iter(reloaded.offered_keys.iter().map(ToString::to_string)),
+                "accepted_keys": Vec::from_iter(reloaded.accepted_keys.iter().map(ToString::to_string)),
+            }),
         }
     }
 }

@@ -5,6 +5,7 @@
 pub(crate) mod failures;
 pub(crate) mod own_address;
 pub(crate) mod reload_checks;
+pub(crate) mod reloaded;
 pub(crate) mod stats;
 pub(crate) mod unsafe_reload;
 pub(crate) mod warning;

@@ -12,6 +12,7 @@ mod fd_exhaustion;
 mod flow_control;
 mod gate;
 mod graceful_close;
+mod greeting;
 #[cfg(target_os = "linux")]
 mod hand_off;
 mod key_migration;

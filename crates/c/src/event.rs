@@ -167,7 +167,23 @@ impl EventStrings {
 }
 
 /// Converts `event` and passes it to `callback`.
+#[inline]
 pub(crate) fn with_event<T>(event: &Event<'_>, callback: impl FnOnce(*const ReplinkEvent) -> T) -> T {
+    // Nearly every event is a frame, which has no strings to create and to free.
+    let Event::Frame { link, peer, lane, frame } = event else { return with_strings(event, callback) };
+    let body = frame.body();
+    let converted = ReplinkEvent {
+        header: ReplinkHeader::from_header(frame.header()),
+        body: body.as_ptr(),
+        body_len: body.len(),
+        ..ReplinkEvent::for_link(ReplinkEventKind::Frame, link.0, peer.0, *lane)
+    };
+    callback(&raw const converted)
+}
+
+/// Like [`with_event`], for any event but a frame.
+#[cold]
+fn with_strings<T>(event: &Event<'_>, callback: impl FnOnce(*const ReplinkEvent) -> T) -> T {
     let (converted, strings) = convert(event);
     let pointer = |text: &Option<CString>| text.as_deref().map_or(ptr::null(), CStr::as_ptr);
     let converted = ReplinkEvent {
@@ -183,15 +199,6 @@ fn convert(event: &Event<'_>) -> (ReplinkEvent, EventStrings) {
     use ReplinkEventKind as Kind;
     let (for_link, none) = (ReplinkEvent::for_link, EventStrings::default());
     match event {
-        Event::Frame { link, peer, lane, frame } => {
-            let converted = ReplinkEvent {
-                header: ReplinkHeader::from_header(frame.header()),
-                body: frame.body().as_ptr(),
-                body_len: frame.body().len(),
-                ..for_link(Kind::Frame, link.0, peer.0, *lane)
-            };
-            (converted, none)
-        }
         Event::Up(up) => {
             let converted =
                 for_link(Kind::Up, up.link.0, up.peer.replica.0, up.peer.lane).with_peer_details(&up.peer);

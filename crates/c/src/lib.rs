@@ -9,6 +9,7 @@
 //! - After an error, [`replink_last_error`] on the same thread describes it.
 //! - A link with less protection than configured causes an error or a log message. Until a log callback is
 //!   [set](replink_set_log), warnings and errors go to stderr.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![allow(unsafe_code, reason = "a C API needs raw pointers; each use has a safety comment")]
 #![allow(clippy::missing_safety_doc, reason = "each function's documentation states the caller's duties")]
 
@@ -17,8 +18,12 @@ mod config;
 mod event;
 mod handle;
 mod header;
+mod health;
+mod link;
 mod log;
 mod node;
+#[cfg(feature = "ops")]
+mod ops;
 mod pointers;
 mod shard;
 mod stats;
@@ -34,11 +39,14 @@ pub use handle::{
     replink_queue, replink_reload, replink_replica, replink_send, replink_shutdown, replink_wake,
 };
 pub use header::{ReplinkHeader, replink_header_set_view, replink_header_size, replink_header_view};
+pub use link::{ReplinkPause, replink_end_link, replink_pause, replink_pause_free};
 pub use log::{ReplinkLogCallback, ReplinkLogLevel, replink_set_log};
 pub use node::{
     ReplinkNode, replink_node_address, replink_node_bind, replink_node_bind_listener, replink_node_free,
     replink_node_start,
 };
+#[cfg(feature = "ops")]
+pub use ops::{ReplinkOps, replink_ops_free, replink_ops_start};
 pub use shard::{
     ReplinkShard, replink_shard_fd, replink_shard_free, replink_shard_handle, replink_shard_is_stopped,
     replink_shard_poll, replink_shard_timeout,

@@ -64,6 +64,17 @@ pub(crate) unsafe fn text<'a>(pointer: *const c_char, name: &str) -> Result<&'a 
     Ok(unsafe { CStr::from_ptr(pointer) })
 }
 
+/// Borrows a C string that may be absent.
+///
+/// # Safety
+///
+/// The same as for [`text`].
+#[cfg(feature = "ops")]
+pub(crate) unsafe fn optional_text<'a>(pointer: *const c_char) -> Option<&'a CStr> {
+    // SAFETY: guaranteed by this function's contract.
+    (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) })
+}
+
 /// Borrows `len` bytes. If `len` is 0, the pointer is ignored.
 ///
 /// # Safety

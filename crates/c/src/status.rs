@@ -2,7 +2,9 @@
 
 use std::any::Any;
 use std::cell::RefCell;
+use std::error::Error;
 use std::ffi::{CStr, CString, c_char};
+use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The result of a call. 0 means success.
@@ -49,14 +51,24 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    #[cold]
     pub(crate) fn new(status: ReplinkStatus, message: impl Into<String>) -> Self {
         Self { status, message: message.into() }
     }
 
+    #[cold]
     pub(crate) fn null(name: &str) -> Self {
         Self::new(ReplinkStatus::NullArgument, format!("{name} is null"))
     }
 }
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl Error for Failure {}
 
 thread_local! {
     static LAST_ERROR: RefCell<CString> = RefCell::default();
@@ -91,6 +103,7 @@ fn panic_text(panic: &(dyn Any + Send)) -> String {
     format!("internal error in replink: panic: {text}")
 }
 
+#[cold]
 fn set_last_error(message: String) {
     let message = c_string(message);
     // This fails only while the thread is exiting, when the message has no reader.

@@ -8,15 +8,15 @@ use std::path::Path;
 const UPDATE_VARIABLE: &str = "UPDATE_HEADER";
 
 /// The source files, in the order in which their items appear in the header.
-const SOURCES: [&str; 9] =
-    ["status", "config", "node", "shard", "event", "header", "body", "handle", "stats"];
+const SOURCES: [&str; 12] =
+    ["status", "config", "node", "shard", "event", "header", "body", "handle", "link", "stats", "ops", "log"];
 
 #[test]
 fn header_is_up_to_date() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../crates/c");
     let config = cbindgen::Config::from_file(package.join("cbindgen.toml")).unwrap();
     let mut builder = cbindgen::Builder::new().with_config(config);
-    for source in SOURCES.into_iter().chain(["log"]) {
+    for source in SOURCES {
         builder = builder.with_src(package.join("src").join(source).with_extension("rs"));
     }
     let mut generated = Vec::new();

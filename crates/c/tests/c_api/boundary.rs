@@ -1,5 +1,4 @@
 //! The C API called from Rust: invalid arguments, error messages, body ownership and logging.
-#![allow(unsafe_code, reason = "the tests call the C API")]
 
 use std::assert_matches;
 use std::ffi::{CStr, c_char, c_void};
@@ -15,15 +14,15 @@ use replink_transport::frame::{Command, GenericHeader, ReplicaId};
 use replink_transport::handshake::{Secret, cluster_id};
 use replink_transport::node::{Node, NodeOptions};
 
-const TEXT: &str = "[cluster]\nname = \"orders\"\nlisten = \"127.0.0.1:0\"\n[cluster.auth]\nshared_secret = \"a-secret-for-tests-32-bytes-or-more\"\n\
+pub(crate) const TEXT: &str = "[cluster]\nname = \"orders\"\nlisten = \"127.0.0.1:0\"\n[cluster.auth]\nshared_secret = \"a-secret-for-tests-32-bytes-or-more\"\n\
                     [[cluster.nodes]]\nid = 0\naddress = \"127.0.0.1:2\"\n[[cluster.nodes]]\nid = 1\naddress = \"127.0.0.1:1\"\n";
 
-fn last_error() -> String {
+pub(crate) fn last_error() -> String {
     // SAFETY: the string is never null, and no other call invalidates it meanwhile.
     unsafe { CStr::from_ptr(replink_last_error()) }.to_str().unwrap().to_owned()
 }
 
-fn parse(text: &str) -> Result<*mut ReplinkConfig, (ReplinkStatus, String)> {
+pub(crate) fn parse(text: &str) -> Result<*mut ReplinkConfig, (ReplinkStatus, String)> {
     let mut config = null_mut();
     // SAFETY: all pointers are valid.
     let status = unsafe {
@@ -33,7 +32,7 @@ fn parse(text: &str) -> Result<*mut ReplinkConfig, (ReplinkStatus, String)> {
 }
 
 /// Starts a one-shard node on an ephemeral port.
-fn start(text: &str) -> (*mut ReplinkShard, *mut ReplinkHandle) {
+pub(crate) fn start(text: &str) -> (*mut ReplinkShard, *mut ReplinkHandle) {
     let config = parse(text).unwrap();
     let (mut node, mut shard) = (null_mut(), null_mut());
     let mut address: [c_char; 64] = [0; 64];
@@ -55,7 +54,8 @@ fn null_pointers_return_errors() {
     let config = parse(TEXT).unwrap();
     let mut header = [0_u8; 256];
     let header: *mut ReplinkHeader = header.as_mut_ptr().cast();
-    let (mut no_config, mut no_node) = (null_mut(), null_mut());
+    let (mut no_config, mut no_node, mut no_pause, mut no_ops) =
+        (null_mut(), null_mut(), null_mut(), null_mut());
     // SAFETY: every pointer is null or valid.
     let outcomes = unsafe {
         [
@@ -81,13 +81,18 @@ fn null_pointers_return_errors() {
             replink_reload(handle, null()),
             replink_shutdown(null()),
             replink_wake(null()),
+            replink_pause(null(), 1, 0, &raw mut no_pause),
+            replink_pause(handle, 1, 0, null_mut()),
+            replink_end_link(null(), 1),
+            replink_ops_start(null(), null(), null(), false, &raw mut no_ops),
+            replink_ops_start(handle, null(), null(), false, null_mut()),
             replink_stats(null(), null_mut()),
             replink_stats(handle, null_mut()),
             replink_links(null(), None, null_mut()),
             replink_links(handle, None, null_mut()),
         ]
     };
-    assert_eq!(outcomes, [ReplinkStatus::NullArgument; 26]);
+    assert_eq!(outcomes, [ReplinkStatus::NullArgument; 31]);
     assert_eq!(last_error(), "callback is null");
     // SAFETY: every pointer is null or valid, and each object is freed once.
     unsafe {
@@ -101,6 +106,8 @@ fn null_pointers_return_errors() {
         assert!(replink_shard_handle(null()).is_null() && replink_handle_clone(null()).is_null());
         replink_config_free(null_mut());
         replink_node_free(null_mut());
+        replink_pause_free(null_mut());
+        replink_ops_free(null_mut());
         replink_handle_free(null_mut());
         assert_eq!(replink_shard_free(null_mut()), ReplinkStatus::Ok);
         replink_config_free(config);

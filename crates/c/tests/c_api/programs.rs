@@ -1,6 +1,6 @@
 //! Compiles the C and C++ test programs and runs them against each other.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -81,38 +81,43 @@ fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs").join(name)
 }
 
-/// Compiles both programs. Returns `None` if a compiler is missing.
-fn programs(folder: &Path, linked: Linked) -> Option<[PathBuf; 2]> {
-    let both = [(Language::C, "replica.c"), (Language::Cpp, "replica.cpp")];
-    let mut programs = Vec::new();
-    for (language, name) in both {
-        let program = folder.join(name).with_extension(format!("{language:?}"));
-        if !language.compile(&source(name), linked, &program) {
-            return None;
-        }
-        programs.push(program);
-    }
-    programs.try_into().ok()
+/// Compiles the C++ replica. Returns `None` if there is no C++ compiler.
+fn cpp_replica(folder: &Path, linked: Linked) -> Option<PathBuf> {
+    let program = folder.join("cpp-replica");
+    Language::Cpp.compile(&source("replica.cpp"), linked, &program).then_some(program)
 }
 
+/// Compiles the complete example. Returns `None` if there is no C compiler.
+fn c_replica(folder: &Path, linked: Linked) -> Option<PathBuf> {
+    let program = folder.join("c-replica");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/replica.c");
+    Language::C.compile(&source, linked, &program).then_some(program)
+}
+
+/// The C++ replica leads, and is followed by itself and by the complete example.
 fn against_each_other(linked: Linked) {
     let binaries = tempfile::tempdir().unwrap();
-    let Some([c, cpp]) = programs(binaries.path(), linked) else { return };
+    let Some(c) = c_replica(binaries.path(), linked) else { return };
+    let Some(cpp) = cpp_replica(binaries.path(), linked) else { return };
     for driver in DRIVERS {
         let folder = cluster_with(AUTH, driver);
-        for [leads, follows] in [[&c, &cpp], [&cpp, &c]] {
-            let follower = Running::start(follows, folder.path(), &["1", "follow"]);
-            let leader = Running::start(leads, folder.path(), &["0", "lead", "100"]);
-            let (leader_output, follower_output) = finish_both(leader, follower);
-            assert!(
-                leader_output.contains("done: 100 acknowledged, 0 answered"),
-                "{driver}: {leader_output}"
-            );
-            assert!(
-                follower_output.contains("done: 0 acknowledged, 100 answered"),
-                "{driver}: {follower_output}"
-            );
-        }
+        let lead = || Running::start(&cpp, folder.path(), &["0", "lead", "100"]);
+        let follower = Running::start(&cpp, folder.path(), &["1", "follow"]);
+        let (leader_output, follower_output) = finish_both(lead(), follower);
+        assert!(leader_output.contains("done: 100 acknowledged, 0 answered"), "{driver}: {leader_output}");
+        assert!(
+            follower_output.contains("done: 0 acknowledged, 100 answered"),
+            "{driver}: {follower_output}"
+        );
+
+        let copy = folder.path().join("copy");
+        let mut follower = Command::new(&c);
+        follower.arg(folder.path().join("cluster.toml")).args(["1", "127.0.0.1:0"]).stdin(Stdio::null());
+        let _follower =
+            follower.stdout(File::create(&copy).unwrap()).stderr(Stdio::null()).spawn_guarded().unwrap();
+        assert!(lead().finish().contains("done: 100 acknowledged"), "{driver}");
+        let body = |view: u8| vec![view; if view.is_multiple_of(3) { 300_000 } else { view.into() }];
+        assert!(fs::read(copy).unwrap() == (0..100).flat_map(body).collect::<Vec<_>>(), "{driver}");
     }
 }
 
@@ -127,11 +132,46 @@ fn c_and_cpp_interoperate_when_linked_statically() {
     with_watchdog(|| against_each_other(Linked::Statically));
 }
 
+const README: &str = include_str!("../../README.md");
+
+/// Returns the README's blocks of C.
+fn readme_blocks() -> impl Iterator<Item = &'static str> {
+    README.split("```c\n").skip(1).map(|rest| rest.split("```").next().unwrap())
+}
+
+/// Returns the README's program, as it stands or with the README's change for other systems.
+fn readme_program(is_for_linux: bool) -> String {
+    let program = readme_blocks().next().unwrap();
+    if is_for_linux {
+        return program.to_owned();
+    }
+    let setrlimit = README.split('`').find(|code| code.starts_with("setrlimit(")).unwrap();
+    program.replace("<sys/prctl.h>", "<sys/resource.h>").replace("prctl(PR_SET_DUMPABLE, 0)", setrlimit)
+}
+
+#[test]
+fn readme_example_compiles_without_prctl() {
+    let folder = tempfile::tempdir().unwrap();
+    let (file, source) = (folder.path().join("example.c"), readme_program(false));
+    assert!(source.contains("setrlimit") && !source.contains("prctl"), "{source}");
+    fs::write(&file, source).unwrap();
+    Language::C.compile(&file, Linked::Dynamically, &folder.path().join("example"));
+}
+
+#[test]
+fn readme_quotes_the_complete_example() {
+    let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    let example = unindented(include_str!("../../examples/replica.c"));
+    for call in ["replink_pause(", "replink_end_link("] {
+        let block = readme_blocks().find(|block| block.contains(call)).unwrap();
+        assert!(example.contains(&unindented(block)), "{block}");
+    }
+}
+
 /// Compiles the README's example. Returns `None` if there is no C compiler.
 fn example(folder: &Path) -> Option<PathBuf> {
-    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
     let (file, program) = (folder.join("example.c"), folder.join("example"));
-    fs::write(&file, readme.split("```c\n").nth(1).unwrap().split("```").next().unwrap()).unwrap();
+    fs::write(&file, readme_program(cfg!(target_os = "linux"))).unwrap();
     Language::C.compile(&file, Linked::Dynamically, &program).then_some(program)
 }
 
@@ -140,7 +180,7 @@ fn readme_example_works() {
     with_watchdog(|| {
         let binaries = tempfile::tempdir().unwrap();
         let Some(example) = example(binaries.path()) else { return };
-        let Some([_, cpp]) = programs(binaries.path(), Linked::Dynamically) else { return };
+        let Some(cpp) = cpp_replica(binaries.path(), Linked::Dynamically) else { return };
         for driver in DRIVERS {
             let folder = cluster_with(AUTH, driver);
             let follower = Running::start(&example, folder.path(), &["1"]);
@@ -203,6 +243,11 @@ fn a_forked_child_leaves_the_links_of_its_parent_alone() {
 }
 
 #[test]
+fn a_forked_child_leaves_the_reloads_of_its_parent_alone() {
+    run_limits_case("forked_ops");
+}
+
+#[test]
 fn oversized_configuration_is_refused_unread() {
     run_limits_case("large_text");
 }
@@ -237,6 +282,6 @@ fn the_static_command_of_the_readme_leaves_the_programs_mathematics_alone() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    let documented = include_str!("../../README.md").lines().find(|line| line.ends_with("# static")).unwrap();
+    let documented = README.lines().find(|line| line.ends_with("# static")).unwrap();
     assert_eq!(results(documented), results("cc -DWITHOUT_REPLINK program.c -I crates/c/include -lm"));
 }

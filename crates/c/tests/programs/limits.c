@@ -6,6 +6,7 @@
  *
  * Oversized inputs point to unreadable memory, so the process crashes if the library touches them.
  */
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -21,10 +22,11 @@
 
 enum { PREPARE = 6 };
 
+static const char *config_path;
 static struct ReplinkConfig *config;
 static struct ReplinkShard *shards[2];
 static struct ReplinkHandle *handle;
-static int ups, drains, frames_received;
+static int ups, drains, frames_received, reloads;
 
 static void expect(enum ReplinkStatus found, enum ReplinkStatus wanted, int line) {
     if (found != wanted) {
@@ -63,6 +65,7 @@ static int on_event(void *user, const struct ReplinkEvent *event) {
     (void)user;
     ups += event->kind == REPLINK_EVENT_KIND_UP;
     frames_received += event->kind == REPLINK_EVENT_KIND_FRAME;
+    reloads += event->kind == REPLINK_EVENT_KIND_RELOADED;
     drains += event->kind == REPLINK_EVENT_KIND_DRAINED;
     return 0;
 }
@@ -131,12 +134,25 @@ static void no_memory(void) {
     EXPECT(offer(body, 100000, 100000), OK);
 }
 
+static void wait_for(pid_t child) {
+    int status;
+    if (waitpid(child, &status, 0) != child || status != 0) {
+        fprintf(stderr, "the child has failed\n");
+        exit(1);
+    }
+}
+
 /* A record from the child would take the number of the parent's next one, and break the link. */
 static void forked_child(void) {
     start();
     poll_until(&ups, 2);
+    struct ReplinkPause *pause;
+    EXPECT(replink_pause(handle, 1, 0, &pause), OK);
     pid_t child = fork();
     if (child == 0) {
+        replink_pause_free(pause);
+        EXPECT(replink_pause(handle, 1, 0, &pause), DEAD);
+        EXPECT(replink_end_link(handle, 1), DEAD);
         EXPECT(offer("child", 5, 5), DEAD);
         EXPECT(replink_shard_poll(shards[0], 0, on_event, NULL), DEAD);
         EXPECT(replink_reload(handle, config), DEAD);
@@ -147,13 +163,30 @@ static void forked_child(void) {
         replink_handle_free(handle);
         exit(!is_stopped);
     }
-    int status;
-    if (waitpid(child, &status, 0) != child || status != 0) {
-        fprintf(stderr, "the child has failed\n");
-        exit(1);
-    }
+    wait_for(child);
     EXPECT(offer("parent", 6, 6), OK);
     poll_until(&frames_received, 2);
+}
+
+/* The child shares the socket through which SIGHUP wakes the parent's reloader. */
+static void forked_ops(void) {
+    start();
+    struct ReplinkOps *ops;
+    EXPECT(replink_ops_start(handle, "127.0.0.1:0", config_path, true, &ops), OK);
+    poll_until(&reloads, 1);
+    pid_t child = fork();
+    if (child == 0) {
+        replink_ops_free(ops);
+        EXPECT(replink_ops_start(handle, NULL, NULL, false, &ops), DEAD);
+        exit(0);
+    }
+    wait_for(child);
+    /* The file is new, so the reloader may load it once more by itself. */
+    for (int signals = 0; signals < 2; signals++) {
+        raise(SIGHUP);
+        poll_until(&reloads, reloads + 1);
+    }
+    replink_ops_free(ops);
 }
 
 static void large_text(void) {
@@ -194,11 +227,12 @@ int main(int argc, char **argv) {
     } cases[] = {
         { "no_link", no_link },       { "large_body", large_body }, { "full_queue", full_queue },
         { "no_memory", no_memory },   { "large_text", large_text }, { "long_path", long_path },
-        { "many_shards", many_shards }, { "forked_child", forked_child },
+        { "many_shards", many_shards }, { "forked_child", forked_child }, { "forked_ops", forked_ops },
     };
     for (size_t i = 0; argc == 3 && i < sizeof cases / sizeof *cases; i++) {
         if (strcmp(argv[2], cases[i].name) == 0) {
-            EXPECT(replink_config_load(argv[1], &config), OK);
+            config_path = argv[1];
+            EXPECT(replink_config_load(config_path, &config), OK);
             cases[i].run();
             return 0;
         }

@@ -1,4 +1,7 @@
-// A test replica in C++ with its own event loop. It takes the same command line as replica.c, and polls two shards.
+// A test replica in C++ with its own event loop, which polls two shards.
+//
+//   replica CONFIG ID lead COUNT    sends COUNT Prepares to replica 1 - ID, and waits until each is acknowledged
+//   replica CONFIG ID follow        acknowledges Prepares until the peer disconnects
 #include <poll.h>
 
 #include <array>
@@ -60,6 +63,7 @@ public:
             shards.emplace_back(shard);
         }
         handle.reset(replink_shard_handle(started[0]));
+        require(replink_replica(handle.get()) == id, "the node has the requested id");
         std::printf("listening %s\n", address.data());
         std::fflush(stdout);
     }
@@ -84,6 +88,7 @@ public:
                 }
             }
             if (!is_leaving && (leads ? acknowledged == count : has_left)) {
+                check_statistics();
                 check(replink_shutdown(handle.get()), "shutdown");
                 is_leaving = true;
             }
@@ -93,6 +98,10 @@ public:
     void finish() {
         shards.clear();
         require(lent == released, "every borrowed body was released");
+        ReplinkHeader header;
+        check(replink_header_init(handle.get(), &header, prepare, 0), "header");
+        ReplinkStatus gone = replink_queue(handle.get(), peer, 0, &header, nullptr, 0, nullptr, nullptr);
+        require(gone == REPLINK_STATUS_NOT_CONNECTED, "the handle outlives the shards, and has no link");
         std::printf("done: %u acknowledged, %u answered, %u lent\n", acknowledged, answered, lent);
     }
 
@@ -118,10 +127,26 @@ private:
         lent->owner->released++;
     }
 
+    static void count_link(void *user, const ReplinkLink *link) {
+        *static_cast<std::uint64_t *>(user) += link->sealed && link->authenticated;
+    }
+
+    void check_statistics() {
+        ReplinkStats stats;
+        std::uint64_t protected_links = 0;
+        check(replink_stats(handle.get(), &stats), "stats");
+        check(replink_links(handle.get(), &Replica::count_link, &protected_links), "links");
+        require(stats.links == protected_links && stats.sealed_links == stats.links, "the counts agree");
+        require(stats.received_frames >= (leads ? 1 : received), "frames are counted");
+    }
+
     void handle_event(const ReplinkEvent &event) {
         switch (event.kind) {
         case REPLINK_EVENT_KIND_UP:
             require(event.sealed && event.forward_secret && event.authenticated, "the link is fully protected");
+            require(replink_link_is_post_quantum(handle.get(), event.link), "the link has ML-KEM");
+            require(!replink_link_is_post_quantum(handle.get(), UINT64_MAX), "an unknown link has none");
+            require(event.peer == peer && event.address != nullptr, "the event names the peer");
             is_up = true;
             send_more();
             break;
@@ -132,7 +157,7 @@ private:
         case REPLINK_EVENT_KIND_FRAME: {
             std::uint32_t view = replink_header_view(event.header);
             if (event.header->command == prepare_ok) {
-                // The README's example lets one acknowledgement cover the earlier Prepares.
+                // The examples in C let one acknowledgement cover the earlier Prepares.
                 require(view >= acknowledged && view < sent, "acknowledgements arrive in order");
                 acknowledged = view + 1;
                 break;

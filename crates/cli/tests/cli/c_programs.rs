@@ -1,4 +1,4 @@
-//! Tests `replink serve` against replicas written in C and C++.
+//! Tests `replink serve` against a replica written in C++.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -8,12 +8,14 @@ use crate::support::process::{Running, finish};
 use replink_tests::c_programs::{Language, Linked};
 
 /// Runs the program as the primary and `replink serve` as the backup, once in each handshake role.
-fn against_serve(language: Language, source: &str, linked: Linked) {
+#[test]
+#[ignore = "slow: .ci/run full runs it"]
+fn cpp_replica_interoperates() {
     let cluster =
         Cluster::new("", "send_queue_frames = 16\nreconnect_min = \"5ms\"\nreconnect_max = \"50ms\"");
     let program = cluster.path("program");
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../c/tests/programs").join(source);
-    if !language.compile(&source, linked, &program) {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../c/tests/programs/replica.cpp");
+    if !Language::Cpp.compile(&source, Linked::Statically, &program) {
         return;
     }
     for id in [0, 1_u8] {
@@ -33,15 +35,4 @@ fn against_serve(language: Language, source: &str, linked: Linked) {
         serve.signal("TERM");
         assert!(serve.finish().status.success());
     }
-}
-
-#[test]
-fn c_replica_interoperates() {
-    against_serve(Language::C, "replica.c", Linked::Dynamically);
-}
-
-#[test]
-#[ignore = "slow: .ci/run full runs it"]
-fn cpp_replica_interoperates() {
-    against_serve(Language::Cpp, "replica.cpp", Linked::Statically);
 }

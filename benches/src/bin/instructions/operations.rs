@@ -1,5 +1,6 @@
 //! The operations whose instructions are counted. All inputs are deterministic.
 
+mod c_api;
 mod cluster;
 mod codecs;
 mod compio;
@@ -59,6 +60,10 @@ pub(crate) struct EndToEnd {
 
 /// The end-to-end operations. The names are keys in `instructions.toml` too.
 pub(crate) const END_TO_END: &[EndToEnd] = &[
+    EndToEnd { name: "c_queue_128B", run: c_api::queue::<128>, times: 16_384 },
+    EndToEnd { name: "c_queue_128B_ops", run: c_api::queue_with_ops::<128>, times: 16_384 },
+    EndToEnd { name: "c_queue_4KiB", run: c_api::queue::<4096>, times: 4096 },
+    EndToEnd { name: "c_queue_4KiB_ops", run: c_api::queue_with_ops::<4096>, times: 4096 },
     EndToEnd { name: "cluster_commit", run: cluster::commit, times: 512 },
     EndToEnd { name: "cluster_commit_x64", run: cluster::commit_pipelined, times: 4096 },
     EndToEnd { name: "cluster_crowd", run: cluster::crowd, times: 16_384 },
@@ -69,6 +74,8 @@ pub(crate) const END_TO_END: &[EndToEnd] = &[
     EndToEnd { name: "compio_stream_headers", run: compio::stream_headers, times: 8192 },
     EndToEnd { name: "compio_stream_4KiB", run: compio::stream_4_kib, times: 1024 },
     EndToEnd { name: "node_queue", run: node::queue, times: 16_384 },
+    EndToEnd { name: "node_queue_128B", run: node::queue_copy::<128>, times: 16_384 },
+    EndToEnd { name: "node_queue_4KiB", run: node::queue_copy::<4096>, times: 4096 },
 ];
 
 /// Of an end-to-end operation, callgrind counts only what runs inside this function.

@@ -1,4 +1,4 @@
-//! An end-to-end operation: a frame from `Handle::queue` to its peer's `Event::Frame`, over loopback.
+//! End-to-end operations: a frame from `Handle::queue` to its peer's `Event::Frame`, over loopback.
 //!
 //! The count covers both nodes. They share one thread and never wait, so they always form the same batches.
 //! They use the `poll` driver, which every machine has. The link is not encrypted, because the cipher has
@@ -10,35 +10,52 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use replink_transport::config::{Config, DriverChoice, Policy};
-use replink_transport::frame::{Command, GenericHeader, ReplicaId};
+use replink_transport::frame::{Command, GenericHeader, HEADER_SIZE, ReplicaId};
 use replink_transport::handshake::Secret;
 use replink_transport::node::{Event, Node, NodeOptions, Shard};
 
 use super::counted;
 
-const SENDER: ReplicaId = ReplicaId(0);
-const RECEIVER: ReplicaId = ReplicaId(1);
+pub(super) const SENDER: ReplicaId = ReplicaId(0);
+pub(super) const RECEIVER: ReplicaId = ReplicaId(1);
 
-/// The headers that are queued between two polls. They fit a new socket's buffer, so the count does not
+pub(super) const SECRET: &str = "this-key-protects-only-benchmark-traffic";
+
+/// The most bytes that are queued between two polls. They fit a new socket's buffer, so the count does not
 /// depend on how fast the kernel grows that buffer.
-const BURST: usize = 128;
+const BURST_BYTES_MAX: usize = 32 * 1024;
+
+/// Returns how many frames are queued between two polls. It is a power of two, so it divides the iterations.
+pub(super) fn burst(body_len: usize) -> usize {
+    1 << (BURST_BYTES_MAX / (HEADER_SIZE + body_len)).ilog2()
+}
 
 /// Queues, writes, reads and delivers one header of a stream.
 pub(crate) fn queue(times: usize) {
-    let [mut sender, mut receiver] = connect();
-    stream(&mut sender, &mut receiver, times / 4); // To warm up.
-    counted(|| stream(&mut sender, &mut receiver, times));
+    count(times, 0, Bytes::new);
 }
 
-fn stream(sender: &mut Shard, receiver: &mut Shard, times: usize) {
-    let handle = sender.handle();
-    for _ in 0..times / BURST {
-        for _ in 0..BURST {
-            let header = GenericHeader::new(handle.cluster(), Command::PREPARE, 0);
-            handle.queue(black_box(RECEIVER), &header, Bytes::new()).unwrap();
+/// Like [`queue`], with a body of `LEN` bytes. The sender copies it, as `replink_queue` does.
+pub(crate) fn queue_copy<const LEN: usize>(times: usize) {
+    let body = [7; LEN];
+    count(times, LEN, || Bytes::copy_from_slice(black_box(&body)));
+}
+
+fn count(times: usize, body_len: usize, body: impl Fn() -> Bytes) {
+    let [mut sender, mut receiver] = connect();
+    stream(&mut sender, &mut receiver, times / 4, body_len, &body); // To warm up.
+    counted(|| stream(&mut sender, &mut receiver, times, body_len, &body));
+}
+
+fn stream(sender: &mut Shard, receiver: &mut Shard, times: usize, body_len: usize, body: impl Fn() -> Bytes) {
+    let (handle, burst) = (sender.handle(), burst(body_len));
+    for _ in 0..times / burst {
+        for _ in 0..burst {
+            let header = GenericHeader::new(handle.cluster(), Command::PREPARE, body_len);
+            handle.queue(black_box(RECEIVER), &header, body()).unwrap();
         }
         let mut frames = 0;
-        while frames < BURST {
+        while frames < burst {
             poll(sender);
             frames += poll(receiver);
         }
@@ -62,7 +79,7 @@ fn poll(shard: &mut Shard) -> usize {
 /// Returns the shards of the sender and the receiver, once their link is up.
 fn connect() -> [Shard; 2] {
     let listeners = [SENDER, RECEIVER].map(|id| (id, TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap()));
-    let secret = Secret::new(b"this-key-protects-only-benchmark-traffic".to_vec()).unwrap();
+    let secret = Secret::new(SECRET.as_bytes().to_vec()).unwrap();
     let mut builder =
         Config::builder("instructions").shared_secret(secret).sealed(Policy::Off).driver(DriverChoice::Poll);
     for (id, listener) in &listeners {

@@ -85,3 +85,9 @@ fn on_the_network_alone_every_node_writes_and_one_that_has_lost_its_log_stays_ou
     restarted.wait_for("node 2 has run before");
     assert!(!restarted.succeeds());
 }
+
+#[test]
+fn the_key_stays_out_of_core_dumps() {
+    Project::assert_disables_core_dumps(Path::new(RAFT_LOG));
+    Project::assert_disables_core_dumps(Path::new(RAFT_NETWORK));
+}

@@ -26,6 +26,8 @@ async fn main() -> Result {
     tracing_subscriber::fmt().log_internal_errors(false).with_writer(stderr).init();
     let argument = std::env::args().nth(1).ok_or("usage: replicated-log ID")?;
     let id = ReplicaId(argument.parse()?);
+    // A core dump would contain the key.
+    replink_ops::disable_core_dumps()?;
     let config = Config::load("cluster.toml")?;
     let (cluster, incoming) = Cluster::start(config, id).await?;
     run(cluster, incoming, read_stdin(), |line| println!("{line}")).await

@@ -66,3 +66,8 @@ fn a_restarted_leader_does_not_count_the_entries_of_its_predecessor() {
     assert!(!one.succeeds());
     project.start(1).wait_for("stored 0: new");
 }
+
+#[test]
+fn the_key_stays_out_of_core_dumps() {
+    Project::assert_disables_core_dumps(Path::new(PROGRAM));
+}

@@ -61,6 +61,15 @@ impl Project {
         self.start_with(&[argument])
     }
 
+    /// Checks that the program calls `disable_core_dumps` before it reads its configuration. That call alone
+    /// refuses an unknown value of its variable.
+    pub fn assert_disables_core_dumps(program: &Path) {
+        let mut command = Command::new(program);
+        command.arg("0").env("REPLINK_CORE_DUMPS", "unknown");
+        let error = String::from_utf8_lossy_owned(command.output_guarded().unwrap().stderr);
+        assert!(error.contains("REPLINK_CORE_DUMPS"), "{error}");
+    }
+
     /// Starts a replica with other arguments.
     pub fn start_with(&self, arguments: &[&str]) -> Replica {
         let (output, terminal) = std::io::pipe().unwrap();

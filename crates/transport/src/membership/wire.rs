@@ -128,8 +128,7 @@ impl Request {
 impl Reply {
     /// Creates a refusal, with as much of `reason` as fits.
     pub fn refused(reason: &str) -> Self {
-        let fitting = reason.char_indices().take_while(|(at, char)| at + char.len_utf8() <= REASON_MAX);
-        Self::Refused(fitting.map(|(_, char)| char).collect())
+        Self::Refused(reason[..reason.floor_char_boundary(REASON_MAX)].to_owned())
     }
 
     /// Returns the body of the frame.

@@ -30,7 +30,7 @@ fn refusal(cluster: &Cluster, id: u8, more: &[&str]) -> String {
         .output_guarded()
         .unwrap();
     assert!(!output.status.success());
-    String::from_utf8_lossy(&output.stderr).into_owned()
+    String::from_utf8_lossy_owned(output.stderr)
 }
 
 /// Starts replica `id` with these `arguments`, and does not wait for it.

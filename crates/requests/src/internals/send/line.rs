@@ -71,12 +71,8 @@ impl<K: Ord + Copy, V> Line<K, V> {
         let index = self.find(key).ok()?;
         let value = self.slots[index].1.take()?;
         self.len -= 1;
-        while self.slots.front().is_some_and(|(_, value)| value.is_none()) {
-            self.slots.pop_front();
-        }
-        while self.slots.back().is_some_and(|(_, value)| value.is_none()) {
-            self.slots.pop_back();
-        }
+        while self.slots.pop_front_if(|(_, value)| value.is_none()).is_some() {}
+        while self.slots.pop_back_if(|(_, value)| value.is_none()).is_some() {}
         if self.slots.len() > 2 * self.len {
             self.slots.retain(|(_, value)| value.is_some());
         }

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use replink_transport::config::{Config, ConfigErrors, NodeConfig};
 use replink_transport::frame::ReplicaId;
-use replink_transport::internals::{canonical, is_dialable};
 
 use crate::arguments::OwnFile;
 use crate::configuration;
@@ -14,7 +13,7 @@ use crate::output::Text;
 /// the file.
 pub(crate) fn check(nodes: &[NodeConfig]) -> Result<(), String> {
     for (index, NodeConfig { id, address, .. }) in nodes.iter().enumerate() {
-        if !is_dialable(address) {
+        if !address.is_dialable() {
             return Err(format!(
                 "--node {id}={address} has a wildcard address or port 0; use the address that peers dial"
             ));
@@ -23,7 +22,7 @@ pub(crate) fn check(nodes: &[NodeConfig]) -> Result<(), String> {
             if earlier.id == *id {
                 return Err(format!("--node lists replica {id} twice; each replica needs a unique ID"));
             }
-            if canonical(&earlier.address) == canonical(address) {
+            if earlier.address.canonical() == address.canonical() {
                 return Err(format!(
                     "--node gives replicas {} and {id} the address {address}; each replica needs a unique address",
                     earlier.id

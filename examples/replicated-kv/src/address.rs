@@ -2,11 +2,10 @@
 //! spelled.
 
 use replink_transport::config::Address;
-use replink_transport::internals::{canonical, is_dialable};
 
 /// Returns the same value for all spellings of an address, or `None` if no peer could connect to it.
 pub(crate) fn canonical_address(address: &str) -> Option<Address> {
-    address.parse().ok().filter(is_dialable).map(|address| canonical(&address))
+    address.parse().ok().filter(Address::is_dialable).map(|address| address.canonical())
 }
 
 /// Returns whether two usable addresses differ at most in their spelling.

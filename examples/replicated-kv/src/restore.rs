@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use openraft::BasicNode;
 use replink_tokio::{Config, HistoryId};
-use replink_transport::internals::shell_word;
 use tokio::runtime::Builder;
 
 use crate::serve::print_line;
+use crate::shell::shell_word;
 use crate::sources::{Choice, Source};
 use crate::staging::Staging;
 use crate::storage::{Position, Restored, WorkingCopy, nested_copies};
@@ -172,7 +172,7 @@ async fn refuse_newer_nested_copy(
                     "{} has a newer copy inside it, with {}; pass --from {}, or move that directory away",
                     source.display(),
                     nested.summary,
-                    shell_word(&path.to_string_lossy())
+                    shell_word(&path)
                 )
                 .into());
             }

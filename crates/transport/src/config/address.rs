@@ -89,13 +89,14 @@ impl Address {
 
     /// Returns whether a peer can connect to this address. Port 0 and the unspecified address are valid only
     /// for a listener.
-    pub(crate) fn is_dialable(&self) -> bool {
+    pub fn is_dialable(&self) -> bool {
         let unspecified = matches!(self, Self::Ip(address) if address.ip().to_canonical().is_unspecified());
         self.port() != 0 && !unspecified
     }
 
-    /// Returns a form that is equal for all spellings of the same address.
-    pub(crate) fn canonical(&self) -> Self {
+    /// Returns a form that is equal for all spellings of the same address. It turns an IPv4-mapped address
+    /// into IPv4, and drops the final dot of a host name. It resolves no name.
+    pub fn canonical(&self) -> Self {
         match self {
             Self::Ip(address) => match address.ip().to_canonical() {
                 // Keep the scope id: the same IPv6 address on two interfaces is two addresses.

@@ -54,7 +54,7 @@ impl ConfigFile {
     fn reload(&self) -> Result<(), ReloadFailure> {
         let config = cluster_file::read(&self.arguments.config)?;
         // Refuse a file with which the next start would fail, or would come up as another replica.
-        let settings = Settings::load(&self.arguments, &config)?;
+        let settings = Settings::load(&self.arguments, &config, self.settings.start_day)?;
         if settings.replica != self.settings.replica {
             let problem = "cluster.replica_id cannot change while the replica is running; is this another \
                            replica's file, or does the id come from a host name that has changed?";

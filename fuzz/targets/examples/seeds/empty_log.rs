@@ -7,10 +7,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut request = PREFIX.to_vec();
     request.resize(HEADER_SIZE, 0);
     request.push(5); // The node ID.
-    let questions =
-        ["MayEnter", "MayFound", "IsFirstJoin", "Later"].map(|name| [&request[..], &text(name)].concat());
-    let answers = ["Empty", "HasLog", "Admitted", "LostLog", "NotMember", "FirstJoin"]
-        .map(|name| [&[0][..], &text(name)].concat());
+    let questions = ["MayEnter", "MayFound", "Later"].map(|name| [&request[..], &text(name)].concat());
+    let answers =
+        ["Empty", "HasLog", "Admitted", "LostLog", "NotMember"].map(|name| [&[0][..], &text(name)].concat());
     let lists = [founding(&[2, 0, 1], &[]), founding(&[0, 1, 2, 3, 4], &[]), founding(&[0, 1], &[2])];
     let others = [request, vec![2], vec![6, 1, 0, 0, 0, 0, 0, 0, 0]];
     [&questions[..], &answers, &lists, &others].concat()

@@ -13,7 +13,9 @@ use std::{fs, thread};
 use replink_transport::internals::{SignalHandler, signal_handler};
 use signal_hook::SigId;
 use signal_hook::consts::SIGHUP;
-use signal_hook::low_level::{pipe, unregister};
+use signal_hook::low_level::unregister;
+
+use crate::sys::write_on_signal;
 
 /// How often the main thread must be seen to block the signal. Any thread blocks it for a moment while it
 /// runs the handler, or starts another thread.
@@ -40,7 +42,7 @@ impl Sighup {
     /// Makes every SIGHUP write a byte to `socket`.
     pub(crate) fn register(socket: UnixStream) -> io::Result<Self> {
         let before = signal_handler(SIGHUP);
-        let id = pipe::register(SIGHUP, socket)?;
+        let id = write_on_signal(SIGHUP, socket)?;
         let after = signal_handler(SIGHUP);
         HAS_EARLIER_HANDLER.fetch_or(before.is_some() && before != after, Ordering::Relaxed);
         Ok(Self {
@@ -61,7 +63,7 @@ impl Sighup {
         if let Some(conflict) = conflict.filter(|_| !had_conflict) {
             tracing::warn!(
                 "this server {conflict}, so that signal may stop it or fail to reload it, and replink rotate will not \
-                 send it; use Reloader::on_file_change instead of on_sighup"
+                 send it; turn off on_sighup, and watch the file instead"
             );
         }
         conflict.is_none()

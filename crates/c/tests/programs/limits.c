@@ -12,6 +12,7 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -178,7 +179,19 @@ static void forked_ops(void) {
     if (child == 0) {
         replink_ops_free(ops);
         EXPECT(replink_ops_start(handle, NULL, NULL, false, &ops), DEAD);
-        exit(0);
+        /* Every number that the child has inherited now belongs to a socket of its own. */
+        int own[2];
+        char byte;
+        if (socketpair(AF_UNIX, SOCK_STREAM, 0, own) != 0) {
+            exit(1);
+        }
+        for (int fd = 3; fd < 128; fd++) {
+            if (fd != own[1]) {
+                dup2(own[0], fd);
+            }
+        }
+        raise(SIGHUP);
+        exit(recv(own[1], &byte, 1, MSG_DONTWAIT) == 1);
     }
     wait_for(child);
     /* The file is new, so the reloader may load it once more by itself. */

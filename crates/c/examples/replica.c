@@ -11,6 +11,7 @@
  * thread, the writer, and pauses the leader's lane while the writer is behind. It runs until SIGTERM or SIGINT.
  *
  * A real server would recover the entries' numbers from its disk. This one begins at 0, so restart all replicas together.
+ * A replica exits with an error if a peer restarts after they have exchanged entries.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -42,6 +43,8 @@ enum {
     WINDOW = 1024,
     /* A follower pauses the lane once its inbox has this size. */
     INBOX_BYTES_MAX = 1024 * 1024,
+    /* The longest wait of the main loop, which also feeds systemd's watchdog. */
+    WAIT_MILLISECONDS_MAX = 1000,
 };
 
 static struct ReplinkHandle *handle;
@@ -50,6 +53,8 @@ static struct peer {
     /* The lane has refused a frame, so sending waits for the next DRAINED or UP. */
     bool is_blocked;
     bool is_follower;
+    /* Identifies the peer's process. */
+    uint64_t incarnation;
     /* How many of our entries we have queued for the peer, and how many it has acknowledged. */
     uint32_t sent, acknowledged;
     /* How many of the peer's entries we have taken, and how many our last acknowledgement has covered. */
@@ -297,13 +302,24 @@ static void on_stop_signal(int signal) {
 
 static void catch_stop_signals(void) {
     check_system(pipe(stop_pipe) == 0 && fcntl(stop_pipe[1], F_SETFL, O_NONBLOCK) == 0, "pipe");
-    struct sigaction action = { .sa_handler = on_stop_signal, .sa_flags = SA_RESTART };
+    /* A second signal ends the process at once. */
+    struct sigaction action = { .sa_handler = on_stop_signal, .sa_flags = SA_RESTART | SA_RESETHAND };
     check_system(sigaction(SIGTERM, &action, NULL) == 0 && sigaction(SIGINT, &action, NULL) == 0, "sigaction");
 }
 
 static void on_log(void *user, enum ReplinkLogLevel level, const char *target, const char *message) {
     (void)user;
     fprintf(stderr, "%s %s: %s\n", level <= REPLINK_LOG_LEVEL_WARN ? "WARN" : "INFO", target, message);
+}
+
+/* A new process counts from 0 again. Its entries would pass for duplicates, or it would never get the earlier ones. */
+static void check_incarnation(const struct ReplinkEvent *event) {
+    struct peer *peer = &peers[event->peer];
+    if (event->incarnation != peer->incarnation && (peer->taken > 0 || peer->acknowledged > 0)) {
+        fprintf(stderr, "replica %d has restarted and lost its count of entries; restart all replicas\n", event->peer);
+        exit(1);
+    }
+    peer->incarnation = event->incarnation;
 }
 
 static int on_event(void *user, const struct ReplinkEvent *event) {
@@ -324,6 +340,9 @@ static int on_event(void *user, const struct ReplinkEvent *event) {
         peer->is_blocked = false;
         break;
     case REPLINK_EVENT_KIND_UP:
+        check_incarnation(event);
+        peer->is_blocked = false;
+        break;
     case REPLINK_EVENT_KIND_DRAINED:
         peer->is_blocked = false;
         break;
@@ -342,7 +361,11 @@ static void run(struct ReplinkShard *shard, bool is_leader) {
             { .fd = wants_input ? STDIN_FILENO : -1, .events = POLLIN },
             { .fd = is_stopping ? -1 : stop_pipe[0], .events = POLLIN },
         };
-        check_system(poll(watched, 3, replink_shard_timeout(shard)) >= 0 || errno == EINTR, "poll");
+        int wait = replink_shard_timeout(shard);
+        if (wait < 0 || wait > WAIT_MILLISECONDS_MAX) {
+            wait = WAIT_MILLISECONDS_MAX;
+        }
+        check_system(poll(watched, 3, wait) >= 0 || errno == EINTR, "poll");
         check(replink_shard_poll(shard, 0, on_event, NULL));
         if (watched[1].revents != 0) {
             read_entry();
@@ -355,6 +378,7 @@ static void run(struct ReplinkShard *shard, bool is_leader) {
         if (is_done && !is_stopping) {
             is_stopping = true;
             notify_systemd("STOPPING=1");
+            /* A stalled writer may still hold a pause. The entries behind it are lost, but none was acknowledged. */
             check(replink_shutdown(handle));
         }
         feed_watchdog();

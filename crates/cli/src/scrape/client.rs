@@ -40,7 +40,9 @@ const PORT_HINT: &str = "is this the metrics port, rather than the replica port?
 pub(crate) enum ScrapeError {
     #[error("can't resolve the host name: {0}")]
     Name(io::Error),
-    #[error("can't connect ({0}); is the replica running with serve --metrics on this address?")]
+    #[error(
+        "can't connect ({0}); does the replica serve its metrics on this address, as with serve --metrics?"
+    )]
     Connect(io::Error),
     #[error(
         "no answer within {}s; {PORT_HINT} If so, the process is stalled, or a firewall drops the traffic",

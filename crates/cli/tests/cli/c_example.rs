@@ -243,6 +243,21 @@ fn the_example_ends_a_link_after_a_bad_frame_and_resends() {
 }
 
 #[test]
+fn a_follower_takes_no_entry_of_a_restarted_leader_for_a_duplicate() {
+    let cluster = Cluster::of(free_addresses(2));
+    cluster.write_config("shared_secret_file = \"cluster.key\"", &format!("{FAST_RECONNECT}{PATIENT}"));
+    let Some(program) = compile_example(&cluster) else { return };
+    let mut follower = Example::start(&program, &cluster, 1, &[]);
+    let mut leader = Example::start(&program, &cluster, 0, &["1"]);
+    leader.input().write_all(b"first").unwrap();
+    leader.assert_exits_successfully();
+
+    let _restarted = Example::start(&program, &cluster, 0, &["1"]);
+    wait_until("the follower has exited", || follower.process.try_wait().unwrap().is_some());
+    assert!(follower.log().contains("replica 0 has restarted"), "{}", follower.log());
+}
+
+#[test]
 fn the_example_leads_serve_in_both_roles_and_reports_to_systemd() {
     for (example_id, serve_id) in [(0, 1), (1, 0)] {
         let cluster = Cluster::new("", &format!("send_queue_frames = 16\n{FAST_RECONNECT}{PATIENT}"));

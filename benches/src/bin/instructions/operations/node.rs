@@ -12,7 +12,7 @@ use bytes::Bytes;
 use replink_transport::config::{Config, DriverChoice, Policy};
 use replink_transport::frame::{Command, GenericHeader, HEADER_SIZE, ReplicaId};
 use replink_transport::handshake::Secret;
-use replink_transport::node::{Event, Node, NodeOptions, Shard};
+use replink_transport::node::{Event, Handle, Node, NodeOptions, Shard};
 
 use super::counted;
 
@@ -32,27 +32,36 @@ pub(super) fn burst(body_len: usize) -> usize {
 
 /// Queues, writes, reads and delivers one header of a stream.
 pub(crate) fn queue(times: usize) {
-    count(times, 0, Bytes::new);
+    count::<0>(times, |handle, header| handle.queue(black_box(RECEIVER), header, Bytes::new()).unwrap());
 }
 
-/// Like [`queue`], with a body of `LEN` bytes. The sender copies it, as `replink_queue` does.
+/// Like [`queue`], with a body of `LEN` bytes. The sender copies it and names the lane, as `replink_queue`
+/// does.
 pub(crate) fn queue_copy<const LEN: usize>(times: usize) {
     let body = [7; LEN];
-    count(times, LEN, || Bytes::copy_from_slice(black_box(&body)));
+    count::<LEN>(times, |handle, header| {
+        let body = Bytes::copy_from_slice(black_box(&body));
+        handle.queue(black_box((RECEIVER, 0)), header, body).unwrap();
+    });
 }
 
-fn count(times: usize, body_len: usize, body: impl Fn() -> Bytes) {
+fn count<const LEN: usize>(times: usize, queue: impl Fn(&Handle, &GenericHeader)) {
     let [mut sender, mut receiver] = connect();
-    stream(&mut sender, &mut receiver, times / 4, body_len, &body); // To warm up.
-    counted(|| stream(&mut sender, &mut receiver, times, body_len, &body));
+    stream::<LEN>(&mut sender, &mut receiver, times / 4, &queue); // To warm up.
+    counted(|| stream::<LEN>(&mut sender, &mut receiver, times, &queue));
 }
 
-fn stream(sender: &mut Shard, receiver: &mut Shard, times: usize, body_len: usize, body: impl Fn() -> Bytes) {
-    let (handle, burst) = (sender.handle(), burst(body_len));
+fn stream<const LEN: usize>(
+    sender: &mut Shard,
+    receiver: &mut Shard,
+    times: usize,
+    queue: impl Fn(&Handle, &GenericHeader),
+) {
+    let (handle, burst) = (sender.handle(), burst(LEN));
     for _ in 0..times / burst {
         for _ in 0..burst {
-            let header = GenericHeader::new(handle.cluster(), Command::PREPARE, body_len);
-            handle.queue(black_box(RECEIVER), &header, body()).unwrap();
+            let header = GenericHeader::new(handle.cluster(), Command::PREPARE, LEN);
+            queue(&handle, &header);
         }
         let mut frames = 0;
         while frames < burst {

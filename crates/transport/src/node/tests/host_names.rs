@@ -196,7 +196,7 @@ fn a_hanging_name_server_blocks_nothing_else() {
         wait_for("Up(");
         wait_for("Unreachable(Unreachable { peer: ReplicaId(2), lane: 0, address: None, reason: Name");
         handle.reload(with_names(&["two.example:7402", "three.example:7403"])).unwrap();
-        wait_for("Reloaded(Reloaded { changed: [\"cluster.nodes\"] })");
+        wait_for("Reloaded(Reloaded { changed: [\"cluster.nodes\"],");
         // The second lookup does not wait for the first.
         wait_for(&format!(
             "Unreachable(Unreachable {{ peer: ReplicaId(3), lane: 0, address: Some({closed_port})"

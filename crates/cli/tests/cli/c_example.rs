@@ -55,7 +55,7 @@ impl Example {
     /// Starts a replica, and waits until it reports to systemd that it is ready.
     fn start(program: &Path, cluster: &Cluster, id: u8, followers: &[&str]) -> Self {
         let (metrics, log) = (free_addresses(1)[0], cluster.path(&format!("{id}.log")));
-        let socket = cluster.path(&format!("{id}.notify"));
+        let socket = cluster.path(&format!("{}.notify", metrics.port()));
         let systemd = UnixDatagram::bind(&socket).unwrap();
         systemd.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         let mut command = Command::new(program);

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import shutil
 import signal
 import threading
 import time
@@ -90,7 +89,7 @@ class InterruptedPromotion(StoreTest):
 
     def test_a_released_store_may_copy_the_partner_of_todays_leader(self) -> None:
         self.interrupt(CURRENT, self.RELEASE)
-        shutil.rmtree(self.directory / f"{self.configs[0].stem}-{self.leader}")
+        self.replace(self.RELEASE, self.directory / f"{self.configs[0].stem}-{self.leader}")
         for replica in range(2):
             self.start_replica(self.RELEASE, replica, "--no-founding")
         self.assertEqual(self.contents(self.https[self.leader]), {"early": b"value"})

@@ -4,11 +4,13 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use replink_transport::OwnedFrame;
 use replink_transport::codec::{Admitted, Inbound};
 use replink_transport::internals::lend;
 use replink_transport::live::LinkEnd;
+use tokio::time::Instant;
 
 use super::wakers::TaskWakers;
 
@@ -23,6 +25,8 @@ pub(super) struct ClosingSink {
     /// The frames, and then the end, that the receiver has yet to get.
     held: VecDeque<Result<OwnedFrame, LinkEnd>>,
     held_bytes: u64,
+    /// When the last frame has arrived.
+    frame_at: Option<Instant>,
     /// The frame that the receiver has borrowed last.
     lent: Option<OwnedFrame>,
     /// The result of the close, once the link has ended.
@@ -44,7 +48,12 @@ impl ClosingSink {
         self.held.is_empty()
     }
 
+    pub(super) fn has_been_quiet_for(&self, time: Duration) -> bool {
+        self.frame_at.is_none_or(|at| at.elapsed() >= time)
+    }
+
     pub(super) fn hold(&mut self, frame: OwnedFrame) {
+        self.frame_at = Some(Instant::now());
         self.held_bytes += size_of_frame(&frame);
         self.held.push_back(Ok(frame));
         self.tasks.wake_by_ref();

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use futures_util::stream::FusedStream;
 use futures_util::{FutureExt, SinkExt, StreamExt};
-use replink_tokio::SendFailure;
-use replink_transport::frame::GoodbyeReason;
+use replink_tests::links::ACCEPTOR;
+use replink_tokio::{SendFailure, accept, initiate};
+use replink_transport::frame::{GoodbyeReason, ReplicaId};
 use replink_transport::live::LinkEnd;
+use tokio::io::duplex;
 
-use crate::support::{SILENT, arrived, frame, linked, run_paused};
+use crate::support::{SILENT, arrived, endpoint, frame, linked, run_paused};
 
 #[test]
 fn closes_that_cross_fail_only_at_an_end_whose_frames_are_discarded() {
@@ -115,6 +117,40 @@ fn a_sink_fails_to_close_if_the_peer_discards_a_frame_or_does_not_answer() {
                 assert!(their_close.as_mut().now_or_never().is_none());
             }
             assert_matches!(SinkExt::close(&mut ours).await, Err(SendFailure::Failed(ErrorKind::TimedOut)));
+        }
+    });
+}
+
+/// Without pings, nothing shows that the peer is reading what the stream has accepted.
+#[test]
+fn a_version_1_sink_closes_beside_a_slow_peer_unless_dropping_the_link_would_lose_frames() {
+    const FRAMES: u32 = 100;
+    run_paused(async || {
+        for (buffer, pause, acknowledges, succeeds) in
+            [(1 << 20, 1, false, true), (1 << 20, 1, true, false), (1024, 10, false, false)]
+        {
+            let (near, far) = duplex(buffer);
+            let [dialer, acceptor] = [0, ACCEPTOR].map(|replica| endpoint(replica, "enabled = false", ""));
+            let (ours, theirs) =
+                tokio::join!(initiate(&dialer, near, ReplicaId(ACCEPTOR)), accept(&acceptor, far));
+            let (mut ours, mut theirs) = (ours.unwrap(), theirs.unwrap());
+            for view in 0..FRAMES {
+                let (header, body) = frame(view, 10);
+                ours.queue(&header, body).unwrap();
+            }
+            let receiving = async {
+                for view in 0..FRAMES {
+                    tokio::time::sleep(Duration::from_secs(pause)).await;
+                    assert_eq!(theirs.next().await.unwrap().unwrap(), arrived(view, 10));
+                    if acknowledges {
+                        SinkExt::send(&mut theirs, frame(view, 0)).await.unwrap();
+                    }
+                }
+            };
+            tokio::select! {
+                closed = SinkExt::close(&mut ours) => assert_eq!(closed.is_ok(), succeeds, "{closed:?}"),
+                () = receiving => panic!("the close has outlasted its limit"),
+            }
         }
     });
 }

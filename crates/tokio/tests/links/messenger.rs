@@ -2,13 +2,13 @@
 
 use std::assert_matches;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use replink_requests::{Class, Messenger, Received as Item};
 use replink_tests::drivers;
 use replink_tests::links::AUTH;
 use replink_tests::nodes::{ClusterFixture, FAST_RECONNECT};
-use replink_tests::watchdog::with_watchdog;
+use replink_tests::timeouts::{racing, timed_out, with_growing_times};
 use replink_tokio::{Bytes, Cluster, ClusterOptions, ErrorKind, Raw, Received, ReplicaId};
 use replink_transport::{Node, NodeOptions, Shard};
 
@@ -136,8 +136,8 @@ fn cluster_and_messenger_exchange_messages_and_requests() {
 /// Each poll reads only one of the two links.
 #[test]
 fn a_reply_that_has_arrived_counts_although_poll_bytes_ends_a_poll_before_it() {
-    const LIMIT: Duration = Duration::from_millis(500);
-    with_watchdog(|| {
+    with_growing_times(|scale| {
+        let limit = Duration::from_millis(500) * scale;
         let fixture = ClusterFixture::new(3, "");
         let [mut caller, mut responders @ ..] = [0, 1, 2].map(|id| {
             let config = fixture.config(AUTH, &format!("{FAST_RECONNECT}heartbeat_timeout = \"60s\"\n"));
@@ -161,8 +161,9 @@ fn a_reply_that_has_arrived_counts_although_poll_bytes_ends_a_poll_before_it() {
                 step(responder);
             }
         }
+        let deadline = Instant::now() + limit;
         for peer in [1, 2] {
-            caller.0.request(ReplicaId(peer), Class::Ordered, Bytes::new(), LIMIT).unwrap();
+            caller.0.request(ReplicaId(peer), Class::Ordered, Bytes::new(), limit).unwrap();
         }
         // A poll also writes to only one link.
         for _ in 0..10 {
@@ -173,13 +174,19 @@ fn a_reply_that_has_arrived_counts_although_poll_bytes_ends_a_poll_before_it() {
                 if let Some(Item::Request(_, open)) = step(responder) {
                     break open;
                 }
+                if Instant::now() >= deadline {
+                    timed_out("a request has not arrived before its deadline");
+                }
             };
-            responder.0.reply(open, Bytes::new()).unwrap();
+            racing(deadline, "the reply", || responder.0.reply(open, Bytes::new()).unwrap());
             for _ in 0..10 {
                 step(responder);
             }
         }
-        thread::sleep(LIMIT);
+        if Instant::now() >= deadline {
+            timed_out("a reply was not written before its deadline");
+        }
+        thread::sleep(limit);
         let mut replies = 0;
         while replies < 2 {
             if let Some(Item::Reply(_, reply)) = step(&mut caller) {

@@ -6,9 +6,10 @@
 
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
-use std::{fs, thread};
+use std::{fs, process, thread};
 
 use replink_transport::internals::{SignalHandler, signal_handler};
 use signal_hook::SigId;
@@ -30,6 +31,8 @@ static HAS_EARLIER_HANDLER: AtomicBool = AtomicBool::new(false);
 #[derive(Debug)]
 pub(crate) struct Sighup {
     id: SigId,
+    /// The ID of the process that reloads.
+    owner: Arc<AtomicU32>,
     /// The handler of `signal-hook`, or `None` if another one had already replaced it.
     handler: Option<SignalHandler>,
     /// Whether the thread that registered had blocked the signal.
@@ -42,17 +45,24 @@ impl Sighup {
     /// Makes every SIGHUP write a byte to `socket`.
     pub(crate) fn register(socket: UnixStream) -> io::Result<Self> {
         let before = signal_handler(SIGHUP);
-        let id = write_on_signal(SIGHUP, socket)?;
+        let owner = Arc::new(AtomicU32::new(process::id()));
+        let id = write_on_signal(SIGHUP, socket, Arc::clone(&owner))?;
         let after = signal_handler(SIGHUP);
         HAS_EARLIER_HANDLER.fetch_or(before.is_some() && before != after, Ordering::Relaxed);
         Ok(Self {
             id,
+            owner,
             // `signal-hook` does not reveal its handler's address, but it always asks for the signal's
             // details.
             handler: after.filter(|handler| handler.takes_info),
             was_blocked: is_blocked_in("/proc/thread-self/status"),
             has_conflict: AtomicBool::new(false),
         })
+    }
+
+    /// Makes this process the one that reloads. A daemon forks between the registration and the start.
+    pub(crate) fn claim(&self) {
+        self.owner.store(process::id(), Ordering::Relaxed);
     }
 
     /// Returns whether the signal only reloads, as far as can be seen. Logs a warning when that ceases to

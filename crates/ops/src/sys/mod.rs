@@ -4,23 +4,24 @@
 use std::ffi::c_int;
 use std::io;
 use std::os::unix::net::UnixStream;
+use std::process;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::net::{SendFlags, send};
-use rustix::process::getpid;
 use signal_hook::SigId;
 use signal_hook::low_level::register;
 
-/// Makes every `signal` write a byte to `socket`, but only in this process.
+/// Makes every `signal` write a byte to `socket`, but only in the process `owner`.
 ///
 /// A forked child inherits the handler. It may have closed the socket, and have given its number to another.
-pub(crate) fn write_on_signal(signal: c_int, socket: UnixStream) -> io::Result<SigId> {
-    let process = getpid();
+pub(crate) fn write_on_signal(signal: c_int, socket: UnixStream, owner: Arc<AtomicU32>) -> io::Result<SigId> {
     let action = move || {
-        if getpid() == process {
+        if process::id() == owner.load(Ordering::Relaxed) {
             // A full socket wakes its reader too.
             let _ = send(&socket, &[0], SendFlags::DONTWAIT);
         }
     };
-    // SAFETY: the action makes only the calls `getpid` and `send`, which are async-signal-safe.
+    // SAFETY: the action only loads an atomic, and calls `getpid` and `send`, which are async-signal-safe.
     unsafe { register(signal, action) }
 }

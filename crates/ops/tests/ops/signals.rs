@@ -13,7 +13,7 @@ use replink_tests::shard_threads::wait_until;
 use replink_tests::watchdog::TEST_TIME_MAX;
 
 use crate::server::Cluster;
-use crate::sys::{block_sighup, handle_sighup, ignore_sighup, unblock_signals};
+use crate::sys::{block_sighup, handle_sighup, ignore_sighup, in_forked_child, unblock_signals};
 
 fn chain_sighup() {
     signal_hook::flag::register(libc::SIGHUP, Arc::default()).unwrap();
@@ -65,6 +65,21 @@ fn sighup_is_not_invited_if_a_handler_has_replaced_the_chain() {
 #[test]
 fn sighup_is_not_invited_if_it_is_blocked() {
     alone(None, || assert!(!invites_sighup(&[block_sighup], &[])));
+}
+
+#[test]
+fn sighup_reloads_a_daemon_that_has_forked_before_it_starts_the_reloader() {
+    alone(None, || {
+        let reloader = Reloader::new().on_sighup().unwrap();
+        in_forked_child(|| {
+            let cluster = Cluster::new(1);
+            let server = cluster.start(0);
+            let (sender, reloads) = channel();
+            let _reloader = reloader.start(&server.monitor, move |_| Ok(sender.send(())?)).unwrap();
+            signal_hook::low_level::raise(libc::SIGHUP).unwrap();
+            reloads.recv_timeout(TEST_TIME_MAX / 2).unwrap();
+        });
+    });
 }
 
 /// Returns the signals that the thread with this `name` blocks.

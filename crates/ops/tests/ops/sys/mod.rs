@@ -2,6 +2,7 @@
 #![cfg(target_os = "linux")]
 #![allow(unsafe_code, reason = "these calls have no safe wrapper")]
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::{mem, ptr};
 
 /// Replaces the handler, as the crate `ctrlc` does.
@@ -25,6 +26,20 @@ pub(crate) fn block_sighup() {
         libc::sigaddset(&raw mut set, libc::SIGHUP);
         libc::pthread_sigmask(libc::SIG_BLOCK, &raw const set, ptr::null_mut());
     }
+}
+
+/// Runs `test` in a forked child, as a daemon does, and fails if it panics. No other thread may hold a lock.
+pub(crate) fn in_forked_child(test: impl FnOnce()) {
+    let mut status = 0;
+    // SAFETY: the child ends here, without the parent's destructors. `status` outlives the wait.
+    unsafe {
+        let child = libc::fork();
+        if child == 0 {
+            libc::_exit(catch_unwind(AssertUnwindSafe(test)).is_err().into());
+        }
+        assert_eq!(libc::waitpid(child, &raw mut status, 0), child);
+    }
+    assert_eq!(status, 0, "the child has failed");
 }
 
 /// The README and the documentation of `Reloader` quote this function.

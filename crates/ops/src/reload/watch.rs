@@ -94,7 +94,15 @@ impl Watcher {
     }
 
     pub(super) fn poll(&mut self, paths: Vec<PathBuf>) -> Files {
-        let current = stamps(paths);
+        let mut current = stamps(paths);
+        for (path, stamp) in &mut current {
+            // Finding the mount takes a descriptor, so an unknown one is no change.
+            if let (Some(Stamp { mount: mount @ None, .. }), Some(Some(loaded))) =
+                (stamp, self.loaded.get(path))
+            {
+                mount.clone_from(&loaded.mount);
+            }
+        }
         let loaded_at = self.loaded_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut has_changed = false;
         for (path, stamp) in &current {
@@ -116,6 +124,9 @@ impl Watcher {
 
 #[cfg(test)]
 mod tests {
+    use replink_tests::alone::alone;
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
     use super::*;
 
     #[test]
@@ -146,6 +157,21 @@ mod tests {
         std::os::unix::fs::symlink("older.key", &link).unwrap();
         assert_eq!(watcher.poll(vec![link.clone()]), Files::Changing);
         assert_eq!(watcher.poll(vec![link]), Files::Changed);
+    }
+
+    #[test]
+    fn file_is_unchanged_while_the_process_has_no_free_descriptor() {
+        alone(None, || {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let paths = || vec![file.path().to_owned()];
+            let mut watcher = Watcher::new(SystemTime::now());
+            watcher.begin_load(paths());
+            let limit = getrlimit(Resource::Nofile);
+            setrlimit(Resource::Nofile, Rlimit { current: Some(0), ..limit }).unwrap();
+            let files = watcher.poll(paths());
+            setrlimit(Resource::Nofile, limit).unwrap();
+            assert_eq!([files, watcher.poll(paths())], [Files::Unchanged; 2]);
+        });
     }
 
     #[test]

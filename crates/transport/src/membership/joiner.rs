@@ -29,7 +29,8 @@ const NO_ID: ReplicaId = ReplicaId(u8::MAX);
 /// The most distinct failures that a joiner reports while it waits.
 const NOTICES_MAX: usize = 16;
 
-/// A new replica's request for an id. Repeating it, also after a crash, yields the same member.
+/// A new replica's request for an id. Repeating it, also after a crash, yields the same member, unless the
+/// leader's embedder refuses that, as the openraft adapters do.
 #[derive(Clone)]
 pub struct Join {
     address: Address,

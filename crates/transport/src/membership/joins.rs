@@ -87,6 +87,7 @@ impl Joins {
             is_known: known.is_some(),
             is_voter: conflict.is_none() && view.has_voter_at(address),
             acceptor: view.local(),
+            incarnation: from.incarnation,
         };
         let known = at_address.map(|member| member.id);
         self.open.insert(

@@ -28,6 +28,7 @@ pub(crate) struct Proposal {
     pub(super) is_voter: bool,
     /// The replica that has received the request.
     pub(super) acceptor: ReplicaId,
+    pub(super) incarnation: u64,
 }
 
 /// Returns the reason for refusing a `voter` that asks to join.
@@ -113,6 +114,12 @@ impl JoinRequest {
     /// joiner.
     pub fn is_known(&self) -> bool {
         self.pending.proposal.is_known
+    }
+
+    /// Returns a random number that all attempts of one call of `join` share. A joiner that asks again with
+    /// the same number has missed the answer, and so cannot have started.
+    pub fn incarnation(&self) -> u64 {
+        self.pending.proposal.incarnation
     }
 
     /// Returns the joiner's [`data`](super::Join::data).

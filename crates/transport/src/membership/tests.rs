@@ -39,7 +39,8 @@ impl Bench {
     }
 
     fn sender(&self, id: u8) -> Sender {
-        Sender { replica: ReplicaId(id), key: self.config.auth.keys.as_ref().unwrap().ids().next().unwrap() }
+        let key = self.config.auth.keys.as_ref().unwrap().ids().next().unwrap();
+        Sender { replica: ReplicaId(id), key, incarnation: 1 }
     }
 
     /// Passes new rosters to the tracker. The members to link with stay the same.

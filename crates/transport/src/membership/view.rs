@@ -22,6 +22,7 @@ pub(crate) struct Sender {
     /// The id that it has given. Only a pair secret proves it.
     pub(crate) replica: ReplicaId,
     pub(crate) key: KeyId,
+    pub(crate) incarnation: u64,
 }
 
 /// The settings of a node that answers introductions.

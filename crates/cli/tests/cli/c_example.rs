@@ -22,9 +22,8 @@ use replink_transport::config::Config;
 use replink_transport::frame::{self, GenericHeader, ReplicaId};
 use replink_transport::node::{Node, NodeOptions};
 
-use crate::rotate::rotation;
 use crate::support::cluster::Cluster;
-use crate::support::process::{Running, TEST_TIMEOUT, assert_code, finish, replink, send_signal};
+use crate::support::process::{Running, TEST_TIMEOUT, assert_code, finish, replink, rotation, send_signal};
 use crate::support::scrape::Samples;
 
 /// No test is about a silent peer, so a busy machine must not end a link.

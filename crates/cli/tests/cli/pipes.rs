@@ -11,9 +11,8 @@ use replink_tests::free_addresses::free_addresses;
 use replink_tests::watchdog::with_watchdog;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
-use crate::rotate::rotation;
 use crate::support::cluster::Cluster;
-use crate::support::process::{Running, replink};
+use crate::support::process::{Running, replink, rotation};
 
 /// Runs `command`, which must succeed, and returns each of its writes to stdout.
 fn writes_of(mut command: Command) -> Vec<String> {

@@ -12,9 +12,8 @@ use replink_transport::config::Config;
 use replink_transport::frame::ReplicaId;
 use replink_transport::node::{Node, NodeOptions};
 
-use crate::rotate::rotation;
 use crate::support::cluster::Cluster;
-use crate::support::process::{Finished, Running, assert_code, finish, serve_command};
+use crate::support::process::{Finished, Running, assert_code, finish, rotation, serve_command};
 use crate::support::scrape::http;
 
 const OLD: &str = "shared_secret_file = \"cluster.key\"";

@@ -34,6 +34,13 @@ pub fn serve_command(config: &Path, replica: u8) -> Command {
     command
 }
 
+/// Returns a rotation of the one-replica cluster in `config` to `key`.
+pub fn rotation(config: &Path, key: &Path, metrics: &str) -> Command {
+    let mut command = replink();
+    command.arg("rotate").arg("--config").arg(config).arg("--new-key").arg(key).args(["--metrics", metrics]);
+    command
+}
+
 /// Sends `process` the signal with this name, such as `"TERM"`.
 pub fn send_signal(process: u32, name: &str) {
     let signal = match name {

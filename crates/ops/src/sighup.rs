@@ -16,7 +16,7 @@ use signal_hook::SigId;
 use signal_hook::consts::SIGHUP;
 use signal_hook::low_level::unregister;
 
-use crate::sys::write_on_signal;
+use crate::sys::{Owner, write_on_signal};
 
 /// How often the main thread must be seen to block the signal. Any thread blocks it for a moment while it
 /// runs the handler, or starts another thread.
@@ -31,8 +31,8 @@ static HAS_EARLIER_HANDLER: AtomicBool = AtomicBool::new(false);
 #[derive(Debug)]
 pub(crate) struct Sighup {
     id: SigId,
-    /// The ID of the process that reloads.
-    owner: Arc<AtomicU32>,
+    /// The process that reloads.
+    owner: Arc<Owner>,
     /// The handler of `signal-hook`, or `None` if another one had already replaced it.
     handler: Option<SignalHandler>,
     /// Whether the thread that registered had blocked the signal.
@@ -45,7 +45,8 @@ impl Sighup {
     /// Makes every SIGHUP write a byte to `socket`.
     pub(crate) fn register(socket: UnixStream) -> io::Result<Self> {
         let before = signal_handler(SIGHUP);
-        let owner = Arc::new(AtomicU32::new(process::id()));
+        let owner =
+            Arc::new(Owner { id: AtomicU32::new(process::id()), has_missed_signal: AtomicBool::new(false) });
         let id = write_on_signal(SIGHUP, socket, Arc::clone(&owner))?;
         let after = signal_handler(SIGHUP);
         HAS_EARLIER_HANDLER.fetch_or(before.is_some() && before != after, Ordering::Relaxed);
@@ -61,8 +62,11 @@ impl Sighup {
     }
 
     /// Makes this process the one that reloads. A daemon forks between the registration and the start.
-    pub(crate) fn claim(&self) {
-        self.owner.store(process::id(), Ordering::Relaxed);
+    ///
+    /// Returns whether a signal has arrived since that fork.
+    pub(crate) fn claim(&self) -> bool {
+        self.owner.id.store(process::id(), Ordering::SeqCst);
+        self.owner.has_missed_signal.swap(false, Ordering::SeqCst)
     }
 
     /// Returns whether the signal only reloads, as far as can be seen. Logs a warning when that ceases to

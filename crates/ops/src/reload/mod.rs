@@ -237,7 +237,9 @@ impl Reloader {
         // A thread sets its own name. `replink rotate` looks for that name once the metrics show the file.
         let _ = is_running.recv();
         if let Some(sighup) = trigger.sighup() {
-            sighup.claim();
+            if sighup.claim() {
+                trigger.request();
+            }
             sighup.check();
         }
         let description = file.map(|file| describe(file, self.is_watching, &trigger));

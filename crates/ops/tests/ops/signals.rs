@@ -75,7 +75,9 @@ fn sighup_reloads_a_daemon_that_has_forked_before_it_starts_the_reloader() {
             let cluster = Cluster::new(1);
             let server = cluster.start(0);
             let (sender, reloads) = channel();
+            signal_hook::low_level::raise(libc::SIGHUP).unwrap();
             let _reloader = reloader.start(&server.monitor, move |_| Ok(sender.send(())?)).unwrap();
+            reloads.recv_timeout(TEST_TIME_MAX / 2).expect("the signal before the start is lost");
             signal_hook::low_level::raise(libc::SIGHUP).unwrap();
             reloads.recv_timeout(TEST_TIME_MAX / 2).unwrap();
         });
